@@ -242,7 +242,7 @@ fn a_failed_sync_ends_the_log_for_good() {
         assert!(matches!(failed, WalError::Failed { .. }), "{failed}");
         assert_eq!(failed.class(), WalErrorClass::Stop);
         assert!(matches!(wal.save_vote(1, bytes("v")).await, Err(WalError::Failed { .. })));
-        assert!(matches!(wal.reserve_check(), Err(WalError::Failed { .. })));
+        assert!(matches!(wal.admit(0), Err(WalError::Failed { .. })));
         assert!(wal.is_ended());
     });
     assert_eq!(disk.stats().failed_syncs, 1);
@@ -435,7 +435,7 @@ fn on_a_full_device_accepted_entries_and_votes_go_through_and_space_brings_entri
         disk.set_capacity(Some(disk.used() + 50));
         append(&wal, 1, &[(2, "accepted before anybody knew")]).await.unwrap();
         assert_eq!(disk.stats().full, 1);
-        assert!(matches!(wal.reserve_check(), Err(WalError::Full { .. })));
+        assert!(matches!(wal.admit(0), Err(WalError::Full { .. })));
         assert!(matches!(wal.admit(1), Err(WalError::Full { .. })));
         append(&wal, 1, &[(3, "admitted before, or nobody's to refuse")]).await.unwrap();
         wal.save_vote(1, bytes("a vote in the reserve")).await.unwrap();
@@ -443,7 +443,7 @@ fn on_a_full_device_accepted_entries_and_votes_go_through_and_space_brings_entri
         assert!(wal.stats().full, "the device is still full");
         disk.set_capacity(None);
         tokio::time::sleep(std::time::Duration::from_secs(5)).await;
-        assert!(wal.reserve_check().is_ok());
+        assert!(wal.admit(0).is_ok());
         append(&wal, 1, &[(4, "four")]).await.unwrap();
     });
     disk.crash(&mut nothing);
@@ -468,7 +468,7 @@ fn acknowledgements_come_in_the_order_of_the_calls() {
         }
         wal.close().await.unwrap();
         assert!(wal.stats().syncs <= 4, "one sync for many: {:?}", wal.stats());
-        assert!(matches!(wal.reserve_check(), Err(WalError::Closed)));
+        assert!(matches!(wal.admit(0), Err(WalError::Closed)));
     });
     assert_eq!(*order.lock().unwrap(), (1..=50).collect::<Vec<_>>());
 }

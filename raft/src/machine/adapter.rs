@@ -29,11 +29,11 @@ pub struct StateMachine {
     machine: Box<dyn Machine>,
     snapshots: SnapshotStore,
     newest: Arc<Mutex<Option<SnapshotHandle>>>,
-    builds: Arc<BuildStatus>,
+    pub(crate) builds: Arc<BuildStatus>,
     applied: Option<LogId>,
     membership: StoredMembership,
     /// Notified when the machine has been restored.
-    restored: Arc<Notify>,
+    pub(crate) restored: Arc<Notify>,
     turns: ApplyScheduler,
     background: Background,
     pub(crate) apply_time: ApplyTime,
@@ -92,16 +92,6 @@ impl StateMachine {
     /// See [`Machine::hydrate`].
     pub fn hydrate(&mut self, rows: usize) -> io::Result<bool> {
         self.machine.hydrate(rows)
-    }
-
-    /// Notified when the machine has been restored.
-    pub fn restored(&self) -> Arc<Notify> {
-        self.restored.clone()
-    }
-
-    /// The outcome of its snapshot builds.
-    pub fn builds(&self) -> Arc<BuildStatus> {
-        self.builds.clone()
     }
 
     /// The index of the first entry that has not been applied.

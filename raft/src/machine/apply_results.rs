@@ -19,10 +19,12 @@ use std::io;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use stoa_env::{BoxedDisk, Disk, DiskFile, planted};
+use stoa_env::{BoxedDisk, Disk, planted};
 use stoa_protocol::LogIndex;
 use stoa_protocol::codec::{Reader, Wire, get_list, put_list};
 use stoa_store::Outcome;
+
+use crate::snapshot::replace_file;
 
 const MAGIC: &[u8; 8] = b"STOAVRD1";
 const MAGIC_MASKS: &[u8; 8] = b"STOAVRD2";
@@ -104,7 +106,7 @@ impl ApplyResults {
     /// because it must not block log compaction.
     pub(crate) async fn save(&self, disk: &BoxedDisk, dir: &Path, through: LogIndex) {
         let Some(bytes) = self.encode(through) else { return };
-        if let Err(error) = replace(disk, dir, bytes).await {
+        if let Err(error) = replace_file(disk, dir, DRAFT, FILE, bytes).await {
             tracing::warn!(
                 %error,
                 "cannot save apply results; after a restart this replica cannot stream changes older than its snapshot"
@@ -178,19 +180,6 @@ fn decode(file: &[u8]) -> Option<Saved> {
         _ => return None,
     };
     input.finish().ok().map(|()| Saved { after, through, skipped })
-}
-
-async fn replace(disk: &BoxedDisk, dir: &Path, bytes: Vec<u8>) -> io::Result<()> {
-    let draft = dir.join(DRAFT);
-    match disk.remove(&draft).await {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = disk.create(&draft).await?;
-    file.append(bytes.into()).await?;
-    file.sync().await?;
-    disk.rename(&draft, &dir.join(FILE)).await?;
-    disk.sync_dir(dir).await
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::sync::{Arc, RwLock};
 use bytes::Bytes;
 use stoa_env::{BootTime, Clock};
 use stoa_protocol::codec::{DecodeError, Reader, Wire};
-use stoa_protocol::message::{DigestAnswer, SessionAnswer, WriteAnswer};
+use stoa_protocol::message::{DigestAnswer, WriteAnswer};
 use stoa_protocol::recent_writes::RecentWrites;
 use stoa_protocol::{ErrorBody, Feature, FeatureGroup, FeatureGroupId, LogIndex};
 use stoa_store::{Command, Outcome, Partition, PartitionReader, RestoreError, SnapshotBase, StoreOptions};
@@ -18,10 +18,7 @@ use crate::machine::partition_time::PartitionTime;
 use crate::machine::recent_writers::RecentWriters;
 use crate::machine::{ApplyError, Machine, SnapshotPart};
 use crate::snapshot::{SnapshotChunk, SnapshotEnds};
-use stoa_protocol::versions::{
-    BACKUP_VERSION, EVOLUTION_VERSION, EXPIRY_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION, REPARTITION_VERSION,
-    STORAGE_VERSION, VALUE_TIMES_VERSION, WRITES_VERSION,
-};
+use stoa_protocol::versions::*;
 
 /// The number of rows per step of memory compaction. A step delays commands by one or two milliseconds.
 const COMPACTION_ROWS: usize = 8_192;
@@ -45,19 +42,17 @@ pub struct PartitionMachine {
 /// The lowest cluster version at which a command may be proposed. Older releases cannot decode it.
 fn version_of(command: &Command) -> u32 {
     match command {
-        Command::Packed(_) => stoa_protocol::versions::PACKING_VERSION,
-        Command::Purge { .. } => stoa_protocol::versions::QUALITY_VERSION,
-        Command::Insert { .. } | Command::RewindClock { .. } => stoa_protocol::versions::LOADS_VERSION,
-        Command::WriteCopied { .. } => stoa_protocol::versions::GENERATIONS_VERSION,
-        Command::WriteRemainder { .. } => stoa_protocol::versions::HISTORY_VERSION,
-        Command::Replace { .. } => stoa_protocol::versions::FEDERATION_VERSION,
+        Command::Packed(_) => PACKING_VERSION,
+        Command::Purge { .. } => QUALITY_VERSION,
+        Command::Insert { .. } | Command::RewindClock { .. } => LOADS_VERSION,
+        Command::WriteCopied { .. } => GENERATIONS_VERSION,
+        Command::WriteRemainder { .. } => HISTORY_VERSION,
+        Command::Replace { .. } => FEDERATION_VERSION,
         Command::Restore { .. } => BACKUP_VERSION,
         Command::Repartition { .. } => REPARTITION_VERSION,
-        Command::Define(group) if stoa_protocol::aggregate::has_options(&group.features) => {
-            stoa_protocol::versions::STREAMS_VERSION
-        }
-        Command::Define(group) if group.has_aggregates() => stoa_protocol::versions::AGGREGATES_VERSION,
-        Command::GuardedSweep { .. } | Command::Rewind { .. } => stoa_protocol::versions::GENERATIONS_VERSION,
+        Command::Define(group) if stoa_protocol::aggregate::has_options(&group.features) => STREAMS_VERSION,
+        Command::Define(group) if group.has_aggregates() => AGGREGATES_VERSION,
+        Command::GuardedSweep { .. } | Command::Rewind { .. } => GENERATIONS_VERSION,
         Command::Stamp { .. } | Command::Sweep(_) => EXPIRY_VERSION,
         Command::Define(_) | Command::Write { .. } => VALUE_TIMES_VERSION,
         Command::DefineByRow(group) if group.has_units() => FILE_COLUMNS_VERSION,
@@ -171,16 +166,6 @@ impl PartitionMachine {
         Self { cluster_version: Box::new(version), ..self }
     }
 
-    /// The progress of a writer session.
-    pub fn session(&self, session: u128) -> SessionAnswer {
-        self.partition.session(session)
-    }
-
-    /// The most recently used of the remembered writer sessions whose ID has these upper 64 bits.
-    pub fn newest_session(&self, upper_half: u64) -> Option<u128> {
-        self.partition.newest_session(upper_half)
-    }
-
     /// The last writes to a feature group. A repeated load uses them to decide whether it can resume its earlier
     /// `session` instead of writing all rows again.
     pub fn recent_writes(&self, group: FeatureGroupId, session: u128) -> RecentWrites {
@@ -189,7 +174,7 @@ impl PartitionMachine {
         let is_empty = recent.has_only_fill || self.partition.groups().all(|known| known.id != group);
         let upper_bound_us = if is_empty { i64::MIN } else { self.partition.time_us() };
         recent.written_us = self.view.reader().statistics(group, 0).written_us.unwrap_or(upper_bound_us);
-        recent.has_session = self.session(session).last > 0;
+        recent.has_session = self.partition.session(session).last > 0;
         recent
     }
 

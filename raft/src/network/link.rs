@@ -101,14 +101,17 @@ const WINDOW_BYTES_MIN: usize = 16 << 10;
 const _: () = assert!(WINDOW_BYTES_MIN <= WINDOW_BYTES_FIRST && WINDOW_BYTES_FIRST <= REPLICATION_BYTES_MAX);
 
 /// Creates the links from one replica to the other members of its group.
+#[derive(Clone)]
 pub struct GroupNetwork {
     peers: Peers,
     batcher: MessageBatcher,
     rollback_checks: RollbackChecks,
     partition: PartitionId,
     from: ReplicaId,
+    /// Counts this replica's snapshot transfers, to give each an ID.
     transfers: Arc<AtomicU64>,
     acknowledged: Arc<Acknowledged>,
+    /// Tracks the bytes of entries per append.
     appended: Gauge,
     pub(crate) backoff: BackoffInterrupt,
     pacing: Arc<Pacing>,
@@ -180,13 +183,9 @@ impl Acknowledged {
 
 /// The link to one other replica.
 pub struct ReplicaLink {
-    peers: Peers,
-    batcher: MessageBatcher,
-    rollback_checks: RollbackChecks,
+    group: GroupNetwork,
     envelope: Envelope,
     node: NodeId,
-    /// Counts this replica's snapshot transfers, to give each an ID.
-    transfers: Arc<AtomicU64>,
     window: Window,
     /// Whether the last response missed its batch.
     is_slow: bool,
@@ -194,13 +193,8 @@ pub struct ReplicaLink {
     is_refused: bool,
     /// The number of consecutive appends without a response.
     unanswered: u32,
-    backoff: BackoffInterrupt,
-    pacing: Arc<Pacing>,
     /// The progress of a learner since its last failed append.
     catch_up: Option<Schedule>,
-    acknowledged: Arc<Acknowledged>,
-    /// Tracks the bytes of entries per append.
-    appended: Gauge,
 }
 
 /// The maximum bytes of entries in the next append.
@@ -241,21 +235,14 @@ impl RaftNetworkFactory<StoaTypes> for GroupNetwork {
 
     async fn new_client(&mut self, target: u64, member: &Member) -> Self::Network {
         ReplicaLink {
-            peers: self.peers.clone(),
-            batcher: self.batcher.clone(),
+            group: self.clone(),
+            envelope: Envelope { partition: self.partition, to: ReplicaId(target), from: self.from },
+            node: member.node(),
+            window: Window(WINDOW_BYTES_FIRST),
             is_slow: false,
             is_refused: false,
             unanswered: 0,
-            backoff: self.backoff.clone(),
-            pacing: self.pacing.clone(),
             catch_up: None,
-            rollback_checks: self.rollback_checks.clone(),
-            envelope: Envelope { partition: self.partition, to: ReplicaId(target), from: self.from },
-            node: member.node(),
-            transfers: self.transfers.clone(),
-            window: Window(WINDOW_BYTES_FIRST),
-            acknowledged: self.acknowledged.clone(),
-            appended: self.appended.clone(),
         }
     }
 }
@@ -272,7 +259,7 @@ impl ReplicaLink {
         call: RaftRequest,
         limit: Duration,
     ) -> Result<RaftResponse, NetworkError<StoaTypes>> {
-        if !self.rollback_checks.has_passed(self.node) {
+        if !self.group.rollback_checks.has_passed(self.node) {
             // Pause before failing, because openraft would retry immediately.
             stoa_env::sleep(ROLLBACK_CHECK_PAUSE.min(limit)).await;
             return Err(network_error(format!(
@@ -285,8 +272,12 @@ impl ReplicaLink {
             _ => 0,
         };
         let lane = Lane { node: self.node, channel, limit, is_slow: self.is_slow };
-        let response =
-            self.batcher.call(&self.peers, lane, (self.envelope, call), bytes).await.map_err(network_error)?;
+        let response = self
+            .group
+            .batcher
+            .call(&self.group.peers, lane, (self.envelope, call), bytes)
+            .await
+            .map_err(network_error)?;
         self.is_slow = response.is_empty();
         if self.is_slow {
             return Err(network_error("the response was not ready in time"));
@@ -312,7 +303,7 @@ impl ReplicaLink {
         handle: SnapshotHandle,
     ) -> Result<SnapshotResponse<StoaTypes>, NetworkError<StoaTypes>> {
         // The ID is unique because a term has at most one leader.
-        let transfer = vote.leader_id.term << 20 | (self.transfers.fetch_add(1, Ordering::Relaxed) & 0xfffff);
+        let transfer = vote.leader_id.term << 20 | (self.group.transfers.fetch_add(1, Ordering::Relaxed) & 0xfffff);
         let meta = encode_snapshot_meta(&handle.meta);
         let begin = RaftRequest::SnapshotBegin { transfer, vote, meta, chunks: handle.chunks.to_vec() };
         let mut next = match self.call_with_retries(&begin).await? {
@@ -320,7 +311,7 @@ impl ReplicaLink {
             RaftResponse::SnapshotInstalled(response) => return Ok(response),
             other => return Err(network_error(format!("unexpected response: {other:?}"))),
         };
-        let mut schedule = self.pacing.schedule(handle.bytes());
+        let mut schedule = self.group.pacing.schedule(handle.bytes());
         while next < handle.chunks.len() {
             let chunk = handle.read_chunk(next).await.map_err(network_error)?;
             self.send_chunk(transfer, next as u32, chunk, &mut schedule).await?;
@@ -343,7 +334,8 @@ impl ReplicaLink {
         let (mut offset, mut reserved) = (0, 0);
         loop {
             let left = chunk.len() - offset;
-            let is_sliced = self.pacing.throttle.has_flow_control() && self.pacing.applies_to(self.envelope.to);
+            let is_sliced =
+                self.group.pacing.throttle.has_flow_control() && self.group.pacing.applies_to(self.envelope.to);
             let bytes = if is_sliced { left.min(self.message_bytes(*schedule)) } else { left };
             let reserve = if offset < reserved { 0 } else { left.min(bytes * SLICES_RESERVED) };
             reserved = reserved.max(offset + reserve);
@@ -363,13 +355,13 @@ impl ReplicaLink {
 
     /// The size of the next message to a learner. It grows when round trips keep a transfer behind its schedule.
     fn message_bytes(&self, schedule: Schedule) -> usize {
-        self.pacing.throttle.slice_bytes().max(self.pacing.overdue(schedule))
+        self.group.pacing.throttle.slice_bytes().max(self.group.pacing.overdue(schedule))
     }
 
     /// Waits until the receiver has granted `reserve` more bytes and this node may send `bytes`. The wait comes before
     /// the call, so it does not count toward the call's timeout.
     async fn pace(&mut self, schedule: &mut Schedule, bytes: usize, reserve: usize) {
-        let (pacing, to) = (self.pacing.clone(), self.envelope.to);
+        let (pacing, to) = (self.group.pacing.clone(), self.envelope.to);
         let quota = async {
             if reserve > 0 && pacing.throttle.has_flow_control() {
                 let call = RaftRequest::Reserve(reserve as u32);
@@ -410,14 +402,14 @@ impl ReplicaLink {
         let result =
             response.result(before, last).ok_or_else(|| network_error(format!("unexpected response: {response:?}")))?;
         match &result {
-            Ok(Some(matched)) => self.acknowledged.record(to, term, matched.index),
-            Err(AppendError::Conflict { log_id, .. }) if self.acknowledged.has(to, term, log_id.index) => {
+            Ok(Some(matched)) => self.group.acknowledged.record(to, term, matched.index),
+            Err(AppendError::Conflict { log_id, .. }) if self.group.acknowledged.has(to, term, log_id.index) => {
                 let why = format!(
                     "replica {to} on node {} is missing entry {} of partition {}, which it has acknowledged: its \
                      files were truncated or rolled back; replace this replica",
                     self.node, log_id.index, self.envelope.partition
                 );
-                if self.acknowledged.should_log(to, term) {
+                if self.group.acknowledged.should_log(to, term) {
                     tracing::error!("{why}");
                 }
                 return Err(network_error(why));
@@ -447,8 +439,8 @@ impl ReplicaLink {
         mut rpc: AppendEntriesRequest<StoaTypes>,
         heartbeat: Duration,
     ) -> Result<AppendResult<StoaTypes>, NetworkError<StoaTypes>> {
-        let is_paced = self.pacing.applies_to(self.envelope.to);
-        let mut schedule = is_paced.then(|| self.catch_up.take().unwrap_or_else(|| self.pacing.schedule(0)));
+        let is_paced = self.group.pacing.applies_to(self.envelope.to);
+        let mut schedule = is_paced.then(|| self.catch_up.take().unwrap_or_else(|| self.group.pacing.schedule(0)));
         let window = schedule.map_or(self.window, |schedule| Window(self.window.0.min(self.message_bytes(schedule))));
         let (fitting, bytes) = window.fitting(&rpc.entries);
         rpc.entries.truncate(fitting);
@@ -456,7 +448,7 @@ impl ReplicaLink {
             // Boxed to keep the futures of voters' links small.
             Box::pin(self.pace(schedule, bytes, bytes)).await;
         }
-        self.appended.observe_len(bytes);
+        self.group.appended.observe_len(bytes);
         let last = rpc.entries.last().map(|entry| entry.log_id);
         let (term, before) = (rpc.vote.leader_id.term, rpc.prev_log_id);
         let sent = self.probe_and_send(rpc, heartbeat).await;
@@ -484,8 +476,8 @@ impl ReplicaLink {
                 } else if self.unanswered > 1 {
                     tokio::select! {
                         biased;
-                        () = self.backoff.interrupted() => {}
-                        _ = stoa_env::timeout(UNRESPONSIVE_PAUSE, self.peers.next_response(self.node)) => {}
+                        () = self.group.backoff.interrupted() => {}
+                        _ = stoa_env::timeout(UNRESPONSIVE_PAUSE, self.group.peers.next_response(self.node)) => {}
                     }
                 }
                 Err(error)
@@ -550,7 +542,7 @@ impl RaftNetworkV2<StoaTypes> for ReplicaLink {
             }
             Some((append, (input, batcher)))
         };
-        let input = Box::pin(futures_util::stream::unfold((input.fuse(), self.batcher.clone()), next));
+        let input = Box::pin(futures_util::stream::unfold((input.fuse(), self.group.batcher.clone()), next));
         stream_append_sequential(self, input, option)
     }
 
@@ -600,7 +592,7 @@ impl RaftNetworkV2<StoaTypes> for ReplicaLink {
             sent = self.send_snapshot(vote, snapshot.snapshot) => sent?,
         };
         if let Some(last) = snapshot.meta.last_log_id.filter(|_| response.vote == vote) {
-            self.acknowledged.record(self.envelope.to, vote.leader_id.term, last.index);
+            self.group.acknowledged.record(self.envelope.to, vote.leader_id.term, last.index);
         }
         Ok(response)
     }

@@ -42,31 +42,9 @@ pub(crate) struct SnapshotReceiver {
     snapshots: SnapshotStore,
     log: GroupLog,
     slot: Arc<Mutex<Option<Transfer>>>,
-    requests: RequestLimit,
-}
-
-/// Limits the number of concurrent requests.
-struct RequestLimit {
+    /// Limits the number of concurrent requests.
     permits: Arc<Semaphore>,
-    gauge: Gauge,
-}
-
-/// Counts one request until it is dropped.
-// The fields are never read. They drop in order, so the gauge is decremented before the permit is released.
-struct RequestPermit(#[allow(dead_code)] (GaugeGuard, OwnedSemaphorePermit));
-
-impl RequestLimit {
-    fn new(bounds: &Bounds) -> Self {
-        let gauge = bounds.gauge("calls of snapshot transfers of a group", REQUESTS_MAX as u64);
-        Self { permits: Arc::new(Semaphore::new(REQUESTS_MAX)), gauge }
-    }
-
-    fn enter(&self) -> Result<RequestPermit, String> {
-        let refused =
-            |_| format!("{REQUESTS_MAX} snapshot transfer requests are already in progress; retry the request");
-        let permit = self.permits.clone().try_acquire_owned().map_err(refused)?;
-        Ok(RequestPermit((self.gauge.track(1), permit)))
-    }
+    requests: Gauge,
 }
 
 struct Transfer {
@@ -88,12 +66,21 @@ pub(crate) struct BeginRequest {
 
 impl SnapshotReceiver {
     pub(crate) fn new(snapshots: SnapshotStore, log: GroupLog, bounds: &Bounds) -> Self {
-        Self { snapshots, log, slot: Arc::default(), requests: RequestLimit::new(bounds) }
+        let requests = bounds.gauge("calls of snapshot transfers of a group", REQUESTS_MAX as u64);
+        Self { snapshots, log, slot: Arc::default(), permits: Arc::new(Semaphore::new(REQUESTS_MAX)), requests }
+    }
+
+    /// Counts one request until the result is dropped. The gauge is decremented before the permit is released.
+    fn admit(&self) -> Result<(GaugeGuard, OwnedSemaphorePermit), String> {
+        let refused =
+            |_| format!("{REQUESTS_MAX} snapshot transfer requests are already in progress; retry the request");
+        let permit = self.permits.clone().try_acquire_owned().map_err(refused)?;
+        Ok((self.requests.track(1), permit))
     }
 
     /// Starts or resumes a transfer. Responds with the next chunk to send, or that the snapshot is not needed.
     pub(crate) async fn begin(&self, raft: &Raft, now: BootTime, begin: BeginRequest) -> Result<RaftResponse, String> {
-        let _permit = self.requests.enter()?;
+        let _permit = self.admit()?;
         let heartbeat =
             AppendEntriesRequest { vote: begin.vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         match raft.append_entries(heartbeat).await.map_err(|e| e.to_string())? {
@@ -136,7 +123,7 @@ impl SnapshotReceiver {
         offset: u32,
         bytes: Bytes,
     ) -> Result<RaftResponse, String> {
-        let _permit = self.requests.enter()?;
+        let _permit = self.admit()?;
         let mut slot = self.slot.lock().await;
         let incoming =
             slot.as_mut().filter(|i| i.number == transfer).ok_or("no such snapshot transfer is in progress")?;
@@ -179,7 +166,7 @@ impl SnapshotReceiver {
         transfer: u64,
         vote: Vote,
     ) -> Result<RaftResponse, String> {
-        let _permit = self.requests.enter()?;
+        let _permit = self.admit()?;
         let slot = self.slot.clone().lock_owned().await;
         if !slot.as_ref().is_some_and(|i| i.number == transfer && i.writer.chunks() == i.chunks) {
             return Err("no such snapshot transfer is in progress, or chunks are missing".into());

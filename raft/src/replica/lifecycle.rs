@@ -25,11 +25,12 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
-use stoa_env::{BoxedDisk, Disk, DiskFile};
+use stoa_env::{BoxedDisk, Disk};
 use stoa_protocol::codec::{Reader, Wire};
 use stoa_protocol::{PartitionId, ReplicaId};
 
 use crate::replica::environment::ReplicaEnvironment;
+use crate::snapshot::replace_file;
 
 /// The older format, which has only an ID and means that this replica is active.
 const MAGIC_V1: &[u8; 8] = b"STOARPL1";
@@ -175,16 +176,7 @@ pub(crate) async fn write_marker_file(
     partition.put(&mut out);
     marker.put(&mut out);
     crc32fast::hash(&out).put(&mut out);
-    let draft = dir.join(DRAFT);
-    match disk.remove(&draft).await {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = disk.create(&draft).await?;
-    file.append(out.into()).await?;
-    file.sync().await?;
-    disk.rename(&draft, &dir.join(FILE)).await?;
-    disk.sync_dir(dir).await
+    replace_file(disk, dir, DRAFT, FILE, out).await
 }
 
 #[cfg(test)]

@@ -188,8 +188,7 @@ impl Replica {
                 let metrics = self.metrics();
                 let leads = metrics.current_leader == Some(self.id().0);
                 let Some(matched) = metrics.replication.as_ref().filter(|_| leads) else {
-                    let message = format!("this node is not the leader of partition {}", self.partition());
-                    return Err(ErrorBody::new(ErrorCode::NotLeader, message));
+                    return Err(super::not_leader(self.partition, None));
                 };
                 lagging_voter(metrics.membership_config.membership(), matched, end, replica.0)
             };
@@ -235,10 +234,9 @@ impl Replica {
         let partition = self.partition();
         match stoa_env::timeout(limit, changed).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => Err(ErrorBody::new(
-                ErrorCode::NotLeader,
-                format!("this node is not the leader of partition {partition}"),
-            )),
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
+                Err(super::not_leader(partition, None))
+            }
             Ok(Err(RaftError::APIError(other))) => {
                 Err(ErrorBody::new(ErrorCode::OutcomeUnknown, format!("partition {partition}: {other}")))
             }

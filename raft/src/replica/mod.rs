@@ -170,7 +170,8 @@ impl Replica {
         let machine =
             StateMachine::open(machine, snapshots.clone(), newest, env.apply_scheduler.clone(), background.clone())
                 .await?;
-        let (restored, builds, apply_time) = (machine.restored(), machine.builds(), machine.apply_time.clone());
+        let (restored, builds, apply_time) =
+            (machine.restored.clone(), machine.builds.clone(), machine.apply_time.clone());
         let pacing = Arc::new(Pacing::new(env.budget.throttle.clone(), env.context.clock.clone(), log.clone()));
         let (peers, batcher, checks) = (env.peers.clone(), env.batcher.clone(), env.rollback_checks.clone());
         let network = GroupNetwork::new(partition, id, peers, batcher, checks, pacing.clone(), &env.context.bounds);
@@ -365,6 +366,12 @@ pub(crate) fn wal_error_body(partition: PartitionId, error: &WalError) -> ErrorB
         _ => (ErrorCode::LogFailed, 0),
     };
     ErrorBody { retry_after_ms, ..ErrorBody::new(code, format!("partition {partition}: {error}")) }
+}
+
+/// The error for a request that only the leader can serve. `leader` tells the caller where to retry.
+fn not_leader(partition: PartitionId, leader: Option<Member>) -> ErrorBody {
+    let message = format!("this node is not the leader of partition {partition}");
+    ErrorBody { leader: leader.map(Member::node), ..ErrorBody::new(ErrorCode::NotLeader, message) }
 }
 
 async fn enable_elections_after_delay(replica: std::sync::Weak<Replica>) {

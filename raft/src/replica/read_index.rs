@@ -66,11 +66,7 @@ impl Replica {
             }
             Ok(Ok(linearizer)) => Ok(LogIndex(linearizer.read_log_id().index())),
             Ok(Err(RaftError::APIError(openraft::errors::LinearizableReadError::ForwardToLeader(forward)))) => {
-                let message = format!("this node is not the leader of partition {}", self.partition);
-                Err(ErrorBody {
-                    leader: forward.leader_node.map(|member| member.node()),
-                    ..ErrorBody::new(ErrorCode::NotLeader, message)
-                })
+                Err(super::not_leader(self.partition, forward.leader_node))
             }
             Ok(Err(RaftError::Fatal(fatal))) => Err(self.halt(fatal.to_string())),
             Ok(Err(error)) => Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string())),

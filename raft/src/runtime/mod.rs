@@ -14,9 +14,7 @@ mod watch;
 
 use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, OptionalSend, instant};
@@ -179,19 +177,9 @@ impl rand::TryRng for NodeRng {
     }
 }
 
-/// The handle of an openraft task. Dropping it leaves the task running, as openraft expects.
-pub struct NodeJoinHandle<T>(tokio::task::JoinHandle<T>);
-
-impl<T> Future for NodeJoinHandle<T> {
-    type Output = Result<T, tokio::task::JoinError>;
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(cx)
-    }
-}
-
 impl AsyncRuntime for StoaRuntime {
     type JoinError = tokio::task::JoinError;
-    type JoinHandle<T: OptionalSend + 'static> = NodeJoinHandle<T>;
+    type JoinHandle<T: OptionalSend + 'static> = tokio::task::JoinHandle<T>;
     type Sleep = stoa_env::timer::Sleep;
     type Instant = NodeInstant;
     type TimeoutError = stoa_env::Elapsed;
@@ -212,9 +200,7 @@ impl AsyncRuntime for StoaRuntime {
         let grid = TIMER_GRID.try_get().unwrap_or_default();
         // Unboxed, the future would take space twice in the task: before it runs and while it does.
         let future = Box::pin(future);
-        NodeJoinHandle(stoa_env::task::spawn_unwatched(
-            async move { context.run(TIMER_GRID.scope(grid, future)).await },
-        ))
+        stoa_env::task::spawn_unwatched(async move { context.run(TIMER_GRID.scope(grid, future)).await })
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

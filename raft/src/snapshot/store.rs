@@ -218,19 +218,15 @@ impl SnapshotStore {
         self.disk.rename(&handle.dir, &dir).await?;
         let synced = self.disk.sync_dir(&self.dir).await;
         handle.dir = dir;
-        if let Err(error) = synced {
+        let (superseded, result) = match synced {
+            Ok(()) => (inventory.newest.replace(handle.clone()), Ok(handle)),
             // The snapshot may not be durable, so it must not be used. Otherwise it would stay until the next start.
-            inventory.superseded.push(handle);
-            self.sweep(&mut inventory).await;
-            inventory.gauge.observe_len(inventory.superseded.len());
-            return Err(error);
-        }
-        if let Some(replaced) = inventory.newest.replace(handle.clone()) {
-            inventory.superseded.push(replaced);
-        }
+            Err(error) => (Some(handle), Err(error)),
+        };
+        inventory.superseded.extend(superseded);
         self.sweep(&mut inventory).await;
         inventory.gauge.observe_len(inventory.superseded.len());
-        Ok(handle)
+        result
     }
 
     /// Removes a superseded snapshot (step 5). After a failure, `dir` is its current path, and the call can be

@@ -4,7 +4,7 @@
 //! The header contains the frame's own segment and offset. A frame found anywhere else, after a misdirected write or on
 //! a recycled block, counts as damage even if its checksum is valid.
 
-use stoa_protocol::message::WalPosition;
+pub(super) use stoa_protocol::message::WalPosition as Position;
 
 use super::options::PAYLOAD_BYTES_MAX;
 
@@ -17,20 +17,6 @@ const CRC_AT: usize = 72;
 
 const _: () = assert!(HEADER_BYTES.is_multiple_of(ALIGN) && CRC_AT + 8 == HEADER_BYTES);
 const _: () = assert!(PAYLOAD_BYTES_MAX <= u32::MAX as usize);
-
-/// A position in the log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Position {
-    pub segment: u64,
-    pub offset: u64,
-}
-
-impl Position {
-    /// Converts to the public form of a position.
-    pub(super) fn height(self) -> WalPosition {
-        WalPosition { segment: self.segment, offset: self.offset }
-    }
-}
 
 /// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -130,7 +130,7 @@ impl Wal {
             }
             let loaded = recovery::load(&disk, &dir, identity).await?;
             let recovered = recovered(&loaded);
-            let found = loaded.found.height();
+            let found = loaded.found;
             let next = loaded.groups.iter().map(|(id, group)| {
                 let last = group.state.entries.map(|(_, last)| last);
                 let last = last.max(group.state.purged.as_ref().map(|(upto, _)| *upto));
@@ -144,14 +144,6 @@ impl Wal {
             let memory = bounds.node_gauge("log: bytes of entries in memory", Limits::of(queue.options()).live);
             Ok((Wal { handle: Arc::new(Handle { queue, found, bounds, memory }) }, recovered))
         })
-    }
-
-    /// Checks whether entries would be admitted now.
-    ///
-    /// # Errors
-    /// As for [`Wal::admit`].
-    pub fn reserve_check(&self) -> Result<(), WalError> {
-        self.handle.queue.check()
     }
 
     /// Reserves space for entries with a total of `bytes`. Call it before a proposal or an incoming append reaches

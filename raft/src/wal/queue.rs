@@ -140,10 +140,6 @@ impl Queue {
         self.state.lock().unwrap_or_else(|e| e.into_inner())
     }
 
-    pub(super) fn check(&self) -> Result<(), WalError> {
-        self.lock().check(&self.options, 0)
-    }
-
     /// Reserves `bytes` of the queue's capacity, or fails.
     pub(super) fn admit(&self, bytes: u64) -> Result<(), WalError> {
         let mut state = self.lock();
@@ -158,38 +154,28 @@ impl Queue {
         self.lock().admitted -= bytes;
     }
 
-    pub(super) fn put(&self, group: u64, request: Request, done: Completion) -> Result<(), WalError> {
+    pub(super) fn put(&self, group: u64, request: Request, mut done: Completion) -> Result<(), WalError> {
         let bytes = request.bytes();
         let closes = matches!(request, Request::Close);
-        let mut wakes = !matches!(request, Request::Committed(_));
-        let refused = {
-            let mut state = self.lock();
-            wakes |= state.ops.is_empty();
-            match state.accept(group, &request) {
-                Ok(()) => {
-                    state.bytes += bytes;
-                    state.stats.queue_bytes_worst = state.stats.queue_bytes_worst.max(state.bytes);
-                    state.ops.push_back(Op { group, request, bytes, done });
-                    None
-                }
-                Err(error) => Some((error, done)),
-            }
-        };
-        match refused {
-            None => {
-                if wakes {
-                    self.wake.notify_one();
-                }
-                if closes {
-                    self.end.notify_waiters();
-                }
-                Ok(())
-            }
-            Some((error, mut done)) => {
-                done.0 = None; // The error is returned instead: only accepted requests are called back.
-                Err(error)
-            }
+        let mut state = self.lock();
+        let wakes = !matches!(request, Request::Committed(_)) || state.ops.is_empty();
+        if let Err(error) = state.accept(group, &request) {
+            // The callback may own a reservation, which takes the lock when it is dropped.
+            drop(state);
+            done.0 = None; // The error is returned instead: only accepted requests are called back.
+            return Err(error);
         }
+        state.bytes += bytes;
+        state.stats.queue_bytes_worst = state.stats.queue_bytes_worst.max(state.bytes);
+        state.ops.push_back(Op { group, request, bytes, done });
+        drop(state);
+        if wakes {
+            self.wake.notify_one();
+        }
+        if closes {
+            self.end.notify_waiters();
+        }
+        Ok(())
     }
 
     /// Removes pending requests, up to about `round_bytes`.

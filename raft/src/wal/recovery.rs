@@ -11,7 +11,7 @@ use stoa_env::{Disk, planted};
 use super::frame::{self, Item, Kind, Position};
 use super::hard_state::HardState;
 use super::options::{SEGMENT_FILE_BYTES_MAX, SUPERSEDE_BYTES_MAX};
-use super::replay::{Copied, GroupReplay, Replay};
+use super::replay::{Copied, GroupReplay, Replay, frame_to_copy};
 use super::retained::RetainedSegments;
 use super::segment::{self, HeaderError, Name, SegmentHeader, segment_name};
 use super::{Suspicion, WalError, WalIdentity};
@@ -64,7 +64,7 @@ pub(super) async fn load(disk: &WalDisk, dir: &Path, identity: WalIdentity) -> R
             "a segment has the highest possible number and was not written by Stoa; move the file out of the directory";
         WalError::io(dir, std::io::Error::other(text))
     })?;
-    let mut walk = Walk::new(identity.salt(), next_segment);
+    let mut walk = Walk { salt: identity.salt(), next_segment, ..Walk::default() };
     let (mut current, mut retained) = (None::<File>, RetainedSegments::default());
     for id in ids {
         let next = read(disk, dir, id, identity).await?;
@@ -126,6 +126,7 @@ async fn read(disk: &WalDisk, dir: &Path, id: u64, identity: WalIdentity) -> Res
 }
 
 /// The pass over all segments, oldest first.
+#[derive(Default)]
 struct Walk {
     salt: u32,
     next_segment: u64,
@@ -144,22 +145,6 @@ struct Walk {
 }
 
 impl Walk {
-    fn new(salt: u32, next_segment: u64) -> Self {
-        Self {
-            salt,
-            next_segment,
-            replay: Replay::default(),
-            chain: Vec::new(),
-            superseded: Vec::new(),
-            stale: Vec::new(),
-            replaced: None,
-            found: Position { segment: 0, offset: 0 },
-            continues: Position { segment: 0, offset: 0 },
-            base: BTreeMap::new(),
-            copied: Vec::new(),
-        }
-    }
-
     /// Rule 3: replays a segment that has a successor, whose header says how much of this one is valid.
     fn sealed(&mut self, file: &File, next: &File) {
         if next.header.as_ref().is_some_and(|header| header.previous < file.id) {
@@ -186,14 +171,14 @@ impl Walk {
             && durable <= file.bytes.len() as u64
             && !items.iter().any(|item| item.offset() < durable && matches!(item, Item::Damage { .. }));
         let first = self.enter(file);
-        let body: u64 = items.iter().filter_map(Copied::wanted).map(|(_, bytes)| frame::frame_bytes(bytes.len())).sum();
+        let body: u64 = items.iter().filter_map(frame_to_copy).map(|(_, bytes)| frame::frame_bytes(bytes.len())).sum();
         let split = match &file.header {
             // Rule 6: a small intact segment is copied into the new one and deleted.
             Some(header) if is_undamaged && body <= SUPERSEDE_BYTES_MAX => {
                 self.continues = Position { segment: header.previous, offset: header.previous_valid };
                 self.chain.pop();
                 self.replaced = Some(file.id);
-                let body = items.iter().find(|item| Copied::wanted(item).is_some());
+                let body = items.iter().find(|item| frame_to_copy(item).is_some());
                 body.map_or(durable, |item| item.offset()).min(durable)
             }
             _ => {
@@ -208,7 +193,7 @@ impl Walk {
             let mut header = *header;
             header.at.segment = self.next_segment; // The frame is copied to the new segment.
             self.replay.frame(&header, payload, &file.bytes, first);
-            self.copied.extend(Copied::of(item));
+            self.copied.extend(frame_to_copy(item).map(|(header, payload)| (header, Bytes::copy_from_slice(payload))));
         }
     }
 

@@ -168,30 +168,10 @@ impl GroupReplay {
 }
 
 /// A frame that recovery copies from the last segment into the new segment that it starts.
-#[derive(Debug, Clone)]
-pub(super) struct Copied {
-    pub kind: Kind,
-    pub group: u64,
-    pub sequence: u64,
-    pub index: u64,
-    pub payload: Bytes,
-}
+pub(super) type Copied = (FrameHeader, Bytes);
 
-impl Copied {
-    /// Returns the frame if it changes a group. No other frames need to be copied.
-    pub(super) fn wanted<'a>(item: &Item<'a>) -> Option<(FrameHeader, &'a [u8])> {
-        let Item::Frame(header, payload) = *item else { return None };
-        (!matches!(header.kind, Kind::Segment | Kind::HardState | Kind::Mark)).then_some((header, payload))
-    }
-
-    /// Copies the frame if it changes a group.
-    pub(super) fn of(item: &Item<'_>) -> Option<Self> {
-        Self::wanted(item).map(|(header, payload)| Self {
-            kind: header.kind,
-            group: header.group,
-            sequence: header.sequence,
-            index: header.index,
-            payload: Bytes::copy_from_slice(payload),
-        })
-    }
+/// Returns the frame if it changes a group. No other frames need to be copied.
+pub(super) fn frame_to_copy<'a>(item: &Item<'a>) -> Option<(FrameHeader, &'a [u8])> {
+    let Item::Frame(header, payload) = *item else { return None };
+    (!matches!(header.kind, Kind::Segment | Kind::HardState | Kind::Mark)).then_some((header, payload))
 }

@@ -248,44 +248,28 @@ impl Writer {
 
     /// Runs one round. Returns `false` if the log has failed.
     async fn round(&mut self, mut ops: Vec<Op>) -> bool {
-        match self.write(&mut ops).await {
-            Ok(()) => {
-                for op in ops {
-                    op.done.complete(Ok(()));
-                }
-            }
-            Err(error) => {
-                tracing::error!(%error, "the write-ahead log failed");
-                self.queue.end(error.clone());
-                for op in ops {
-                    op.done.complete(Err(error.clone()));
-                }
-                return false;
-            }
+        let written = self.write(&mut ops).await.inspect_err(|error| self.fail(error));
+        ops.into_iter().for_each(|op| op.done.complete(written.clone()));
+        if written.is_err() {
+            return false;
         }
         if let Err(source) = self.delete_unneeded().await {
-            let error = WalError::failed("deleting old segments", source);
-            tracing::error!(%error, "the write-ahead log failed");
-            self.queue.end(error);
+            self.fail(&WalError::failed("deleting old segments", source));
             return false;
         }
         self.publish();
         true
     }
 
+    /// Ends the log after a disk error. Queued and later requests fail with `error`.
+    fn fail(&self, error: &WalError) {
+        tracing::error!(%error, "the write-ahead log failed");
+        self.queue.end(error.clone());
+    }
+
     /// Cleans the oldest segment if that is due. Returns `false` if the log has failed.
     async fn clean_if_needed(&mut self) -> bool {
-        if !self.wants_cleaning() {
-            return true;
-        }
-        match self.clean_oldest().await {
-            Ok(()) => true,
-            Err(error) => {
-                tracing::error!(%error, "the write-ahead log failed");
-                self.queue.end(error);
-                false
-            }
-        }
+        !self.wants_cleaning() || self.clean_oldest().await.inspect_err(|error| self.fail(error)).is_ok()
     }
 
     /// Steps 1 to 3 of a round.
@@ -439,9 +423,9 @@ impl Writer {
         self.durable = self.at;
         let frames = std::mem::take(&mut self.frames);
         // Publish before completing any request, so that nothing acknowledged is beyond the reported height.
-        let height = self.durable.height();
+
         self.queue.update_stats(|stats| {
-            stats.height = height;
+            stats.height = self.durable;
             stats.syncs += 1;
             stats.frames_synced += frames;
         });
@@ -521,9 +505,8 @@ impl Writer {
         let live = self.live_bytes();
         let to_rewrite = self.segment_to_rewrite();
         let is_blocked = to_rewrite.is_some_and(|id| id >= self.pinned_from());
-        let height = self.durable.height();
         self.queue.update_stats(|stats| {
-            stats.height = height;
+            stats.height = self.durable;
             stats.live_bytes = live;
             stats.live_bytes_worst = stats.live_bytes_worst.max(live);
             stats.segments = self.segments.len() as u64;
@@ -624,7 +607,7 @@ impl Preamble<'_> {
     fn encode(&self) -> Result<Vec<u8>, WalError> {
         let header_bytes = SegmentHeader::payload_bytes(self.groups.len());
         let payloads = self.groups.values().map(HardState::payload_bytes);
-        let payloads = payloads.chain(self.copied.iter().map(|copied| copied.payload.len()));
+        let payloads = payloads.chain(self.copied.iter().map(|(_, payload)| payload.len()));
         let length = frame_bytes(header_bytes) + payloads.map(frame_bytes).sum::<u64>();
         // Never write a segment that recovery would refuse to read.
         let limit = (SEGMENT_FILE_BYTES_MAX as u64) - SEGMENT_BYTES_MAX - frame_bytes(PAYLOAD_BYTES_MAX);
@@ -643,8 +626,8 @@ impl Preamble<'_> {
         for (group, state) in self.groups {
             self.push(&mut out, (Kind::HardState, *group, state.next_sequence, 0), &state.encode());
         }
-        for frame in self.copied {
-            self.push(&mut out, (frame.kind, frame.group, frame.sequence, frame.index), &frame.payload);
+        for (frame, payload) in self.copied {
+            self.push(&mut out, (frame.kind, frame.group, frame.sequence, frame.index), payload);
         }
         assert_eq!(out.len() as u64, length, "the preamble is as long as its header says");
         Ok(out)

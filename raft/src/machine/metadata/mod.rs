@@ -112,10 +112,7 @@ impl Machine for MetadataMachine {
     fn restore(&mut self, chunks: Vec<SnapshotChunk>) -> io::Result<()> {
         let all = chunks.iter().map(|chunk| chunk.source.bytes()).collect::<Vec<_>>().concat();
         let bad = |why: String| {
-            std::io::Error::new(
-                std::io::ErrorKind::InvalidData,
-                format!("cannot load the cluster metadata snapshot: {why}"),
-            )
+            io::Error::new(io::ErrorKind::InvalidData, format!("cannot load the cluster metadata snapshot: {why}"))
         };
         let state = ClusterMetadata::from_bytes(&all).map_err(|error| bad(error.to_string()))?;
         if state.map.cluster != self.state.map.cluster {

@@ -15,7 +15,7 @@ use super::queue::{Caller, Content, Draft, Queue};
 use crate::log::types::{Command, Reply, StoaTypes};
 use crate::machine::adapter::StateMachine;
 use crate::machine::partition::unpack_results;
-use crate::replica::{ENTRY_OVERHEAD_BYTES, wal_error_body};
+use crate::replica::{ENTRY_OVERHEAD_BYTES, not_leader, wal_error_body};
 use crate::runtime::timing::RaftTiming;
 use crate::wal::Wal;
 
@@ -109,10 +109,7 @@ impl Proposer {
                 );
                 ErrorBody::new(ErrorCode::NoQuorum, message)
             }
-            ClientWriteError::ForwardToLeader(forward) => ErrorBody {
-                leader: forward.leader_node.map(|member| member.node()),
-                ..ErrorBody::new(ErrorCode::NotLeader, format!("this node is not the leader of partition {partition}"))
-            },
+            ClientWriteError::ForwardToLeader(forward) => not_leader(partition, forward.leader_node),
             other => ErrorBody::new(ErrorCode::OutcomeUnknown, format!("partition {partition}: {other}")),
         }
     }

@@ -43,7 +43,7 @@ pub(crate) enum Mode {
     Follower { rank: u32 },
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Quiescence {
     timing: RaftTiming,
     state: Option<(Mode, IdleGroup)>,
@@ -72,20 +72,7 @@ pub(crate) struct Quiescence {
 
 impl Quiescence {
     pub fn new(timing: RaftTiming, now: BootTime) -> Self {
-        Self {
-            timing,
-            state: None,
-            since: now,
-            confirmed: None,
-            answered: None,
-            woke_at: None,
-            leader_contact: None,
-            is_election_suppressed: false,
-            quiesced_at: now,
-            is_rarely_woken: false,
-            skips_heartbeats: false,
-            waiting: 0,
-        }
+        Self { timing, since: now, quiesced_at: now, ..Self::default() }
     }
 
     /// `None` while the replica is awake and not quiescing.

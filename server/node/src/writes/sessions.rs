@@ -23,7 +23,10 @@ impl Writes {
         let hosted = self.table.hosted_leader(request.partition)?;
         let index = hosted.replica.read_index(timeout).await?;
         hosted.replica.wait_applied(index, timeout).await?;
-        hosted.replica.query_machine(move |machine: &PartitionMachine| machine.session(request.session)).await
+        hosted
+            .replica
+            .query_machine(move |machine: &PartitionMachine| machine.partition().session(request.session))
+            .await
     }
 
     /// The most recently used writer session with one of the given ID prefixes. The read is linearizable.
@@ -46,7 +49,7 @@ impl Writes {
         let session = hosted
             .replica
             .query_machine(move |machine: &PartitionMachine| {
-                let newest = request.upper_halves.iter().filter_map(|half| machine.newest_session(*half));
+                let newest = request.upper_halves.iter().filter_map(|half| machine.partition().newest_session(*half));
                 newest.max_by_key(|session| *session as u64 as i64)
             })
             .await?;
