@@ -129,15 +129,7 @@ impl Quic {
         self.endpoint.close(CloseCode::Shutdown.code(), b"the process is shutting down");
         self.tasks.abort_all();
     }
-}
 
-impl Drop for Quic {
-    fn drop(&mut self) {
-        self.shut_down();
-    }
-}
-
-impl Quic {
     pub async fn exchange(
         &self,
         to: Peer,
@@ -186,6 +178,12 @@ impl Quic {
             }
         }
         Err(failure.expect("each attempt that came here has failed"))
+    }
+}
+
+impl Drop for Quic {
+    fn drop(&mut self) {
+        self.shut_down();
     }
 }
 

@@ -7,11 +7,7 @@ use crate::expression::versions::needs_ranking_version;
 use crate::model::about::DefinitionId;
 use crate::model::aggregate::has_options;
 use crate::model::catalog::Definition;
-use crate::wire::versions::{
-    AGGREGATES_VERSION, CATALOG_VERSION, EVOLUTION_VERSION, EXPIRY_VERSION, EXPRESSIONS_VERSION, EXTENSIONS_VERSION,
-    FEDERATION_VERSION, FILE_COLUMNS_VERSION, FIRST_VERSION, HISTORY_VERSION, RANKING_VERSION, ROLES_VERSION,
-    SOURCES_VERSION, STORAGE_VERSION, STREAMS_VERSION,
-};
+use crate::wire::versions::*;
 
 /// The part of a definition that earlier releases cannot decode.
 enum Part {

@@ -143,13 +143,7 @@ impl Extension for Computed {
 #[non_exhaustive]
 pub struct AbsentIsNull {}
 
-impl Wire for AbsentIsNull {
-    fn put(&self, _: &mut Vec<u8>) {}
-
-    fn get(_: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {})
-    }
-}
+crate::wire_struct!(AbsentIsNull {});
 
 impl Extension for AbsentIsNull {
     const TAG: u16 = 28;

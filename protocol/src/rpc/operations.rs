@@ -8,23 +8,14 @@
 
 use crate::control::catalog::access::{AuditAnswer, AuditRequest, KeysAnswer, KeysRequest, OpenAnswer};
 use crate::control::catalog::change::{ChangeAnswer, ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
-use crate::control::catalog::definitions::{
-    ApplyAnswer, ApplyRequest, GroupRequest, VersionAnswer, ViewAnswer, ViewRequest,
-};
 use crate::control::catalog::drops::{DropAnswer, DropRequest};
 use crate::control::catalog::listing::{ListAnswer, ListRequest};
 use crate::control::catalog::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
 use crate::control::catalog::statistics::{ExamplesRequest, StatisticsAnswer, StatisticsRequest};
 use crate::control::cluster::health::{ClusterHealth, ClusterSummary, NodeReport, ProbeAnswer, ProbeRequest};
 use crate::control::cluster::heartbeat::{HeartbeatAnswer, HeartbeatRequest, TransferLeadershipRequest};
-use crate::control::cluster::moves::{MoveReport, PlacementAnswer, PlacementRequest, RedundancyCheckRequest};
-use crate::control::cluster::peers::{
-    ClockAnswer, HelloAnswer, HelloRequest, JoinRequest, MetadataSyncRequest, ReadIndexAnswer, ReadIndexRequest,
-    RollbackCheckAnswer, RollbackCheckRequest, WatchRequest,
-};
 use crate::control::cluster::placement::LifecycleRequest;
 use crate::control::cluster::recovery::{Inventory, RecoverRequest, RecoveryPlan};
-use crate::control::cluster::status::{DigestAnswer, DigestRequest, MemoryUsageAnswer, NodeMemory, NodeStatus};
 use crate::control::cluster::traffic::TrafficAnswer;
 use crate::control::ingest::source_status::{ReportAnswer, SourceControl, SourcesAnswer, SourcesRequest, WorkerReport};
 use crate::control::lifecycle::backup::{BackupCommand, CatalogExport, ExportRequest, RestoreRows};
@@ -45,9 +36,7 @@ use crate::rows::key_status::{KeyStatusAnswer, KeyStatusRequest};
 use crate::rows::read::ReadRequest;
 use crate::rows::sample::{SampleAnswer, SampleRequest};
 use crate::rows::scan::{ScanPage, ScanRequest};
-use crate::rows::write::{
-    NewestSessionAnswer, NewestSessionRequest, SessionAnswer, SessionRequest, WriteAnswer, WriteRequest,
-};
+use crate::rpc::message::*;
 use crate::topology::change_position::ChangePosition;
 use crate::topology::map::{ClusterMap, NodeInfo};
 use crate::topology::repartition::{
@@ -55,7 +44,6 @@ use crate::topology::repartition::{
 };
 use crate::values::key::KeyBlock;
 use crate::wire::codec::{DecodeError, Reader, Wire};
-use crate::wire::envelope::Empty;
 use crate::wire::frame::READ_KIND;
 use crate::wire::ids::{FeatureGroupId, LogIndex, PartitionId};
 use crate::wire::tagged::Tag;
@@ -392,7 +380,6 @@ const _: () = assert!(Kind::Read as u16 == READ_KIND);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::envelope::ANSWER;
 
     #[test]
     fn kinds_round_trip_and_node_operations_need_the_node_permission() {

@@ -300,6 +300,7 @@ pub fn check_column_name(what: &'static str, name: &str) -> Result<(), DecodeErr
 #[macro_export]
 macro_rules! wire_struct {
     ($name:ident { $($field:ident $(: $list:ident)?),* $(,)? }) => {
+        #[allow(unused_variables)] // by a struct without fields
         impl $crate::codec::Wire for $name {
             fn put(&self, out: &mut Vec<u8>) {
                 $($crate::wire_struct!(@put self.$field, out $(, $list)?);)*

@@ -72,9 +72,4 @@ pub fn decode_request<T: Wire>(body: &[u8]) -> Result<(Caller, T), DecodeError> 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Empty;
 
-impl Wire for Empty {
-    fn put(&self, _out: &mut Vec<u8>) {}
-    fn get(_input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self)
-    }
-}
+crate::wire_struct!(Empty {});

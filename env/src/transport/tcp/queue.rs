@@ -40,12 +40,6 @@ pub struct AdmissionQueue<T> {
 
 impl<T> Default for AdmissionQueue<T> {
     fn default() -> Self {
-        Self::new()
-    }
-}
-
-impl<T> AdmissionQueue<T> {
-    pub(super) fn new() -> Self {
         Self {
             waiting: VecDeque::new(),
             patient: 0,
@@ -56,7 +50,9 @@ impl<T> AdmissionQueue<T> {
             overloaded_until: BootTime(0),
         }
     }
+}
 
+impl<T> AdmissionQueue<T> {
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -158,7 +154,7 @@ mod tests {
 
     #[test]
     fn patient_requests_stay_in_order_and_an_urgent_one_waits_for_few_of_them() {
-        let (mut queue, now) = (AdmissionQueue::new(), BootTime(1));
+        let (mut queue, now) = (AdmissionQueue::default(), BootTime(1));
         for _ in 0..2 {
             let mut count = 0;
             while queue.admits(Urgency::Patient, now) {
@@ -176,7 +172,7 @@ mod tests {
 
     #[test]
     fn urgent_requests_displace_patient_ones_from_a_crowded_queue() {
-        let (mut queue, now) = (AdmissionQueue::new(), BootTime(1));
+        let (mut queue, now) = (AdmissionQueue::default(), BootTime(1));
         (0..100).for_each(|_| queue.push((), Urgency::Patient, now));
         for _ in PATIENT_MAX..LENGTH_MIN {
             assert!(queue.admits(Urgency::Patient, now) && queue.displace().next().is_none());
@@ -189,7 +185,7 @@ mod tests {
 
     #[test]
     fn a_burst_is_queued_and_overload_is_shed_until_it_ends() {
-        let (mut queue, mut now) = (AdmissionQueue::new(), BootTime(1));
+        let (mut queue, mut now) = (AdmissionQueue::default(), BootTime(1));
         assert_eq!(run(&mut queue, &mut now, 1, 1_000), (0, COST));
         for _ in 0..2 {
             assert_eq!(run(&mut queue, &mut now, 1_000, 1).0, 0, "20 ms of work at once");

@@ -186,7 +186,7 @@ impl<'a, H: Handler> EventLoop<'a, H> {
             Priority::Background.apply();
         }
         let (connections, readable, unflushed, capacity, pending_jobs, run_delay) = Default::default();
-        let (queue, mut handlers, now) = (AdmissionQueue::new(), JoinSet::new(), node.options.clock.boot());
+        let (queue, mut handlers, now) = (AdmissionQueue::default(), JoinSet::new(), node.options.clock.boot());
         let shared_task = Arc::new(SharedTask::new());
         handlers.spawn(run_shared_task(shared_task.clone(), inbox.clone()));
         Self {

@@ -71,13 +71,7 @@ impl Extension for Documentation {
 #[non_exhaustive]
 pub struct OfflineOnly {}
 
-impl Wire for OfflineOnly {
-    fn put(&self, _: &mut Vec<u8>) {}
-
-    fn get(_: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {})
-    }
-}
+crate::wire_struct!(OfflineOnly {});
 
 impl Extension for OfflineOnly {
     const TAG: u16 = 2;
@@ -138,13 +132,7 @@ impl Extension for StreamName {
 #[non_exhaustive]
 pub struct AllowOverlap {}
 
-impl Wire for AllowOverlap {
-    fn put(&self, _: &mut Vec<u8>) {}
-
-    fn get(_: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {})
-    }
-}
+crate::wire_struct!(AllowOverlap {});
 
 impl Extension for AllowOverlap {
     const TAG: u16 = 30;
