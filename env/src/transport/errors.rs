@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quinn::{ApplicationClose, ConnectError, ConnectionClose, ConnectionError, TransportErrorCode, VarInt};
+use quinn::{ApplicationClose, ConnectionClose, ConnectionError, TransportErrorCode, VarInt};
 
 use super::TransportError;
 use super::anonymous::CERTIFICATE_REQUIRED;
@@ -100,11 +100,6 @@ pub(super) fn as_rejection(addr: SocketAddr, error: &ConnectionError) -> Option<
 /// The error for a failed connection attempt.
 pub(super) fn not_connected(addr: SocketAddr, error: &ConnectionError) -> TransportError {
     as_rejection(addr, error).unwrap_or_else(|| TransportError::NotSent { addr, reason: describe(error) })
-}
-
-/// The error for a connection attempt that could not be started.
-pub(super) fn not_attempted(addr: SocketAddr, error: &ConnectError) -> TransportError {
-    TransportError::NotSent { addr, reason: error.to_string() }
 }
 
 /// The error for a connection that was lost after the request may have been sent.

@@ -19,7 +19,7 @@ use quinn::crypto::rustls::QuicClientConfig;
 use quinn::{ClientConfig, Connection, Endpoint};
 use tokio::sync::watch;
 
-use super::errors::{CloseCode, as_rejection, not_attempted, not_connected};
+use super::errors::{CloseCode, as_rejection, not_connected};
 use super::limits::QuicOptions;
 use super::tls::{CHANNELS, client_config, server_name};
 use super::{Channel, Peer, TransportError};
@@ -169,7 +169,7 @@ impl Pool {
         let connecting = self
             .endpoint
             .connect_with(config, key.addr, &server_name(key.node))
-            .map_err(|error| not_attempted(key.addr, &error))?;
+            .map_err(|error| TransportError::NotSent { addr: key.addr, reason: error.to_string() })?;
         match tokio::time::timeout(within, connecting).await {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => Err(not_connected(key.addr, &error)),

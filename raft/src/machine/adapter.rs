@@ -81,7 +81,7 @@ impl StateMachine {
             builds.set_written(handle.bytes());
             applied = handle.meta.last_log_id;
             membership = handle.meta.last_membership.clone();
-            machine.apply_results().load(snapshots.disk(), snapshots.dir()).await;
+            machine.apply_results().load(&snapshots.disk, &snapshots.dir).await;
             restored.notify_one();
         }
         let newest = Arc::new(Mutex::new(newest));
@@ -280,7 +280,7 @@ impl RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder {
         let parts = self.parts.lock().expect("only this call locks it").take();
         let parts = parts.ok_or_else(|| io::Error::other("a snapshot can only be built once"))?;
         let through = LogIndex(self.meta.last_log_id.map_or(0, |id| id.index));
-        self.apply_results.save(self.snapshots.disk(), self.snapshots.dir(), through).await;
+        self.apply_results.save(&self.snapshots.disk, &self.snapshots.dir, through).await;
         let written = self.write(parts).await;
         // Release the previous snapshot, so that it is removed below and not by the task that compacts the logs of all
         // groups.

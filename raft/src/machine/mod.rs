@@ -101,8 +101,7 @@ pub trait Machine: Any + Send + Sync {
 
     /// Loads about `rows` rows from the restored snapshot's chunks into memory, and returns whether more remain. An
     /// error is local to this replica and halts it.
-    fn hydrate(&mut self, rows: usize) -> io::Result<bool> {
-        let _nothing_is_left = rows;
+    fn hydrate(&mut self, _rows: usize) -> io::Result<bool> {
         Ok(false)
     }
 

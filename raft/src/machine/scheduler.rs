@@ -26,6 +26,12 @@ struct Shared {
     bytes: AtomicUsize,
 }
 
+impl ApplyScheduler {
+    pub(crate) fn begin(&self) -> Turn<'_> {
+        Turn { shared: &self.0, left: FREE_BYTES, permit: None }
+    }
+}
+
 impl Default for ApplyScheduler {
     /// Allows one concurrent turn per worker thread of the current Tokio runtime.
     fn default() -> Self {
@@ -40,12 +46,6 @@ pub(crate) struct Turn<'a> {
     /// The bytes that it may apply before it needs another turn.
     left: usize,
     permit: Option<SemaphorePermit<'a>>,
-}
-
-impl ApplyScheduler {
-    pub(crate) fn begin(&self) -> Turn<'_> {
-        Turn { shared: &self.0, left: FREE_BYTES, permit: None }
-    }
 }
 
 impl Turn<'_> {

@@ -160,7 +160,7 @@ impl Replica {
         let (snapshots, mut newest) =
             SnapshotStore::open(env.disk.clone(), Path::new(&env.snapshot_dir), partition, &env.context.bounds).await?;
         let covered = newest.as_ref().map(|handle| &handle.meta);
-        check_stored_state(&env.disk, snapshots.dir(), partition, id, &mut log, covered).await?;
+        check_stored_state(&env.disk, &snapshots.dir, partition, id, &mut log, covered).await?;
         if let Some(forced) = forced {
             Box::pin(forced.apply(id, &mut log, &snapshots, &mut newest)).await?;
         }

@@ -179,6 +179,7 @@ impl rand::TryRng for NodeRng {
 
 impl AsyncRuntime for StoaRuntime {
     type JoinError = tokio::task::JoinError;
+    // Dropping it leaves the task running, as openraft expects.
     type JoinHandle<T: OptionalSend + 'static> = tokio::task::JoinHandle<T>;
     type Sleep = stoa_env::timer::Sleep;
     type Instant = NodeInstant;

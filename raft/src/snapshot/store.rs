@@ -40,9 +40,10 @@ const SUPERSEDED_MAX: usize = 8;
 /// The snapshots of one group. Clones share them.
 #[derive(Clone)]
 pub struct SnapshotStore {
-    disk: BoxedDisk,
-    pub(super) partition: PartitionId,
-    dir: PathBuf,
+    pub disk: BoxedDisk,
+    pub partition: PartitionId,
+    /// The directory of the group.
+    pub dir: PathBuf,
     next: Arc<AtomicU64>,
     inventory: Arc<Mutex<Inventory>>,
 }
@@ -121,11 +122,6 @@ impl SnapshotStore {
         Ok((store, newest))
     }
 
-    /// The directory of the group.
-    pub fn dir(&self) -> &Path {
-        &self.dir
-    }
-
     /// Prevents further writes: a build or installation in progress fails when it tries to finish. Call this before
     /// erasing the directory.
     pub async fn close(&self) {
@@ -143,11 +139,6 @@ impl SnapshotStore {
         if let Ok(mut inventory) = self.inventory.try_lock() {
             self.sweep(&mut inventory).await;
         }
-    }
-
-    /// The disk that holds the snapshots.
-    pub fn disk(&self) -> &BoxedDisk {
-        &self.disk
     }
 
     pub(super) fn handle(&self, dir: PathBuf, meta: SnapshotMeta, chunks: Vec<ChunkInfo>) -> SnapshotHandle {

@@ -67,7 +67,7 @@ impl SnapshotWriter {
         for first in files.clone().step_by(LINK_CONCURRENCY) {
             let some = first..files.end.min(first + LINK_CONCURRENCY);
             let links = some.clone().zip(self.chunks.len()..).map(|(from, to)| {
-                let (disk, from, to) = (self.store.disk(), chunk_path(&of.dir, from), chunk_path(&self.dir, to));
+                let (disk, from, to) = (&self.store.disk, chunk_path(&of.dir, from), chunk_path(&self.dir, to));
                 async move { disk.link(&from, &to).await }
             });
             for (number, linked) in some.zip(join_all(links).await) {
@@ -88,7 +88,7 @@ impl SnapshotWriter {
             return Err(io::Error::other(format!("a chunk of {} bytes is over the limit", bytes.len())));
         }
         let info = ChunkInfo { bytes: bytes.len() as u32, crc: checksum(&bytes).await, continued };
-        let mut file = self.store.disk().create(&chunk_path(&self.dir, self.chunks.len())).await?;
+        let mut file = self.store.disk.create(&chunk_path(&self.dir, self.chunks.len())).await?;
         file.append(bytes).await?;
         file.sync().await?;
         self.chunks.push(info);
@@ -109,7 +109,7 @@ impl SnapshotWriter {
     /// removes this one and returns that one instead.
     pub async fn finish(self) -> io::Result<SnapshotHandle> {
         if let Err(error) =
-            manifest::write(self.store.disk(), &self.dir, self.store.partition, &self.meta, &self.chunks).await
+            manifest::write(&self.store.disk, &self.dir, self.store.partition, &self.meta, &self.chunks).await
         {
             self.abandon().await?;
             return Err(error);
@@ -120,6 +120,6 @@ impl SnapshotWriter {
 
     /// Removes what was written.
     pub async fn abandon(self) -> io::Result<()> {
-        self.store.disk().remove(&self.dir).await
+        self.store.disk.remove(&self.dir).await
     }
 }

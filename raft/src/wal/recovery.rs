@@ -155,7 +155,7 @@ impl Walk {
         let valid = match &next.header {
             Some(header) if header.previous == file.id => header.previous_valid,
             // The next header is damaged or refers to a missing segment, so rely on what is attested or intact here.
-            _ => attested(file, &items).max(intact_prefix(&items, file.bytes.len())),
+            _ => attested(file, &items).max(tail_end(&items, 0, file.bytes.len())),
         };
         let first = self.enter(file);
         self.durable(file, &items, valid, first);
@@ -280,11 +280,6 @@ fn attested(file: &File, items: &[Item<'_>]) -> u64 {
     }
     let ends = items.iter().filter_map(Item::header).map(|header| header.durable);
     ends.filter(|durable| durable.segment == file.id).map(|durable| durable.offset).max().unwrap_or(0).max(preamble)
-}
-
-/// The end of the intact frames at the start of a file.
-fn intact_prefix(items: &[Item<'_>], len: usize) -> u64 {
-    tail_end(items, 0, len)
 }
 
 /// The offset of the first damage at or after `from`, or the end of the file.

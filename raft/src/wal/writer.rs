@@ -248,11 +248,12 @@ impl Writer {
 
     /// Runs one round. Returns `false` if the log has failed.
     async fn round(&mut self, mut ops: Vec<Op>) -> bool {
-        let written = self.write(&mut ops).await.inspect_err(|error| self.fail(error));
-        ops.into_iter().for_each(|op| op.done.complete(written.clone()));
-        if written.is_err() {
+        if let Err(error) = self.write(&mut ops).await {
+            self.fail(&error);
+            ops.into_iter().for_each(|op| op.done.complete(Err(error.clone())));
             return false;
         }
+        ops.into_iter().for_each(|op| op.done.complete(Ok(())));
         if let Err(source) = self.delete_unneeded().await {
             self.fail(&WalError::failed("deleting old segments", source));
             return false;
@@ -423,7 +424,6 @@ impl Writer {
         self.durable = self.at;
         let frames = std::mem::take(&mut self.frames);
         // Publish before completing any request, so that nothing acknowledged is beyond the reported height.
-
         self.queue.update_stats(|stats| {
             stats.height = self.durable;
             stats.syncs += 1;

@@ -36,9 +36,10 @@ pub(super) const CHUNK_BYTES_MAX: usize = CHUNK_BYTES_CLOSED
 const ENTRIES_BYTES_MAX: usize = 64 + (CHUNK_BYTES_CLOSED / 20 + 1) * ChunkLayout::Ranges.entry_bytes();
 
 /// How a feature group's rows are organized in chunks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum ChunkLayout {
     /// Up to format 3: each key appears once, in a chunk of its hash range. A chunk has one checksum.
+    #[default]
     Ranges,
     /// Format 4: a base and deltas. Each row has its own checksum, so it can be verified without reading the others.
     Runs,
@@ -78,10 +79,11 @@ pub(crate) struct Frame<'a> {
 }
 
 /// The format to write a chunk in. It is the oldest one that can represent the content.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(u16)]
 pub(crate) enum ChunkFormat {
     /// Format 2: the chunk has no per-value event times.
+    #[default]
     NoTimes = VERSION_WITHOUT_TIMES,
     /// Format 3: the chunk has per-value event times.
     Times = VERSION_WITH_TIMES,

@@ -21,6 +21,7 @@ const RUN_CHUNK_BYTES_CLOSED: usize = FILE_BYTES - (256 << 10);
 const ROWS_AT: usize = HEAD_BYTES + ROWS_HEAD_BYTES;
 
 /// Builds chunks from rows, which must be added in order of hash and key.
+#[derive(Default)]
 pub(crate) struct ChunkWriter {
     group: FeatureGroupId,
     layout: ChunkLayout,
@@ -40,17 +41,7 @@ pub(crate) struct ChunkWriter {
 impl ChunkWriter {
     /// `logical_bytes` estimates the size of all rows, to size the buffer.
     pub fn new(group: FeatureGroupId, layout: ChunkLayout, logical_bytes: u64) -> Self {
-        let (out, entries, expected_bytes) = (Vec::new(), Vec::new(), logical_bytes as usize / 4 * 5);
-        Self {
-            group,
-            layout,
-            out,
-            entries,
-            first_hash: 0,
-            format: ChunkFormat::NoTimes,
-            expected_bytes,
-            variable_bytes: 0,
-        }
+        Self { group, layout, expected_bytes: logical_bytes as usize / 4 * 5, ..Self::default() }
     }
 
     /// The size of the rows in the current chunk.

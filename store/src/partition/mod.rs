@@ -300,7 +300,8 @@ impl Partition {
     }
 
     fn hydrate_batch(&mut self, batch: &RowBatch) -> Result<(), RestoreError> {
-        self.tables.get_mut(&batch.group()).map_or(Ok(()), |writer| writer.hydrate_batch(&mut self.ctx, batch))
+        let Some(writer) = self.tables.get_mut(&batch.group()) else { return Ok(()) };
+        writer.hydrate_keys(&mut self.ctx, &Vec::from_iter((0..batch.rows()).map(|row| batch.key(row))))
     }
 
     /// The digest, which every change maintains incrementally.

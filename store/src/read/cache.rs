@@ -67,6 +67,7 @@ impl<'a> CacheGuards<'a> {
 }
 
 /// Cached readers of one feature group in several partitions, which are numbered from 0 in the order of addition.
+#[derive(Default)]
 pub struct ReaderCache<'g> {
     group: FeatureGroupId,
     /// One table per layout plan, with the number of partitions that use it. There is one plan unless the replicas have
@@ -90,14 +91,7 @@ struct PartitionSlot {
 impl<'g> ReaderCache<'g> {
     /// Creates an empty cache.
     pub fn new(group: FeatureGroupId) -> Self {
-        Self {
-            group,
-            plans: Vec::new(),
-            incarnation: None,
-            slots: Vec::new(),
-            targets: Vec::new(),
-            schemas: Vec::new(),
-        }
+        Self { group, ..Self::default() }
     }
 
     /// Adds partitions. Returns `None` if one has a different schema or incarnation, or no free reader slot. The cache

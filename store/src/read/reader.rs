@@ -258,7 +258,7 @@ impl PartitionReader {
         }
         let message = format!(
             "the partition holds {used} of {limit} logical bytes and the batch may add {growth}: delete rows, raise the \
-         limit or add partitions; reads are not affected"
+             limit or add partitions; reads are not affected"
         );
         Err(ErrorBody::new(ErrorCode::TooLarge, message))
     }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use stoa_protocol::DecodeError;
 use stoa_protocol::key::check_key;
-use stoa_protocol::{DecodeError, RowBatch};
 
 use super::Table;
 use super::context::WriteContext;
@@ -84,11 +84,6 @@ impl Hydration {
 }
 
 impl TableWriter {
-    /// Hydrates the rows that a batch touches, so that apply finds them in memory.
-    pub fn hydrate_batch(&mut self, ctx: &mut WriteContext, batch: &RowBatch) -> Result<(), RestoreError> {
-        self.hydrate_keys(ctx, &(0..batch.rows()).map(|row| batch.key(row)).collect::<Vec<_>>())
-    }
-
     /// Hydrates the rows with these keys.
     pub fn hydrate_keys(&mut self, ctx: &mut WriteContext, keys: &[&[u8]]) -> Result<(), RestoreError> {
         let Some(mut hydration) = self.hydration.take() else { return Ok(()) };

@@ -254,7 +254,7 @@ impl TablePosition {
 }
 
 /// The load records of a feature group.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Loads {
     /// Its current generation.
@@ -265,12 +265,6 @@ pub struct Loads {
     pub tables: Vec<TablePosition>,
 }
 crate::wire_struct!(Loads { generation, loads: list, tables: list });
-
-impl Default for Loads {
-    fn default() -> Self {
-        Self { generation: FeatureGroupId(0), loads: Vec::new(), tables: Vec::new() }
-    }
-}
 
 impl Loads {
     /// The tables that the current rows were loaded from, each with its version.
