@@ -75,12 +75,12 @@ impl Replica {
         self.start_leadership_transfer(to).await
     }
 
-    pub async fn barrier(&self, limit: Duration) -> Result<LogIndex, ErrorBody> {
-        self.read_index(limit).await
+    pub async fn barrier(&self, timeout: Duration) -> Result<LogIndex, ErrorBody> {
+        self.read_index(timeout).await
     }
 
-    pub async fn confirm(&self, by: ConfirmBy, limit: Duration) -> Result<LogIndex, ErrorBody> {
-        self.confirm_leadership(by, limit).await
+    pub async fn confirm(&self, by: ConfirmBy, timeout: Duration) -> Result<LogIndex, ErrorBody> {
+        self.confirm_leadership(by, timeout).await
     }
 
     pub fn heard_leader(&self) -> Option<NodeId> {
@@ -91,8 +91,8 @@ impl Replica {
         self.follower_lag()
     }
 
-    pub async fn can_spare(&self, replica: ReplicaId, limit: Duration) -> Result<(), ErrorBody> {
-        self.check_removable(replica, limit).await
+    pub async fn can_spare(&self, replica: ReplicaId, timeout: Duration) -> Result<(), ErrorBody> {
+        self.check_removable(replica, timeout).await
     }
 
     pub async fn form(&self, members: &[(ReplicaId, NodeId)]) -> Result<(), ErrorBody> {
@@ -120,5 +120,13 @@ impl Replica {
 impl RaftTiming {
     pub fn pulse(&self) -> Duration {
         self.tick()
+    }
+
+    pub fn rest_after(&self) -> Duration {
+        self.quiesce_after()
+    }
+
+    pub fn crowd_slack(&self) -> Duration {
+        self.overload_timeout_extension()
     }
 }

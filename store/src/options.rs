@@ -14,8 +14,8 @@ pub struct StoreOptions {
     pub index_seed: u64,
     /// The incarnation of the partition set, which responses include. Restores and unsafe recoveries increase it.
     pub incarnation: u32,
-    /// The logical size above which [`Partition::admits`](crate::Partition::admits) rejects rows, or `None` for no
-    /// limit. Apply does not enforce it.
+    /// The logical size above which [`PartitionReader::admits`](crate::PartitionReader::admits) rejects rows, or `None`
+    /// for no limit. Apply does not enforce it.
     pub logical_bytes_max: Option<u64>,
     /// The maximum bytes per row of a shared column group. Default: 256. Smaller values are for benchmarks: 8
     /// approximates a column store, and 64 is one cache line. It affects no query result, digest or snapshot.

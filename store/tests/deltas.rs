@@ -185,7 +185,7 @@ fn deltas_extend_an_earlier_format_and_unhydrated_restores() {
         assert_eq!(replica.deltas(), deltas);
         replica.assert_restarts();
     }
-    let without = replica.partition.snapshot_over(layers::base(&replica.chunks).as_ref());
+    let without = replica.partition.snapshot_reusing(layers::base(&replica.chunks).as_ref());
     assert!(without.eq(replica.partition.snapshot()), "the earlier format keeps nothing of this one");
 }
 

@@ -153,7 +153,7 @@ fn chunks_whose_rows_have_not_changed_are_kept() {
     let over = |partition: &Partition, chunks: &[Bytes]| {
         let base = SnapshotBase::read(&chunks[0], chunks.last().unwrap()).unwrap();
         let mut kept = 0;
-        let parts = partition.snapshot_over(Some(&base)).map(|part| match part.unwrap() {
+        let parts = partition.snapshot_reusing(Some(&base)).map(|part| match part.unwrap() {
             SnapshotPart::Chunk(chunk) => chunk,
             SnapshotPart::Pause => unreachable!("there are no deltas"),
             SnapshotPart::Kept(place) => {

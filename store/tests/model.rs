@@ -35,7 +35,8 @@ const KEYS: i64 = 6;
 /// The size of an index segment in bytes.
 const SEGMENT_BYTES: u64 = 4 << 10;
 
-// ---- the model -------------------------------------------------------------------------------------------------------
+// ---- the model
+// -------------------------------------------------------------------------------------------------------
 
 type Event = (i64, u64);
 
@@ -515,7 +516,7 @@ impl Bench {
                 assert_eq!(chunks, again, "equal states of two histories give equal bytes");
                 let kept = std::mem::replace(&mut self.last, chunks.clone());
                 let base = kept.first().and_then(|first| SnapshotBase::read(first, kept.last().unwrap()));
-                let over = self.replicas[0].0.snapshot_over(base.as_ref()).map(|part| match part.unwrap() {
+                let over = self.replicas[0].0.snapshot_reusing(base.as_ref()).map(|part| match part.unwrap() {
                     SnapshotPart::Chunk(chunk) => chunk,
                     SnapshotPart::Pause => unreachable!("there are no deltas"),
                     SnapshotPart::Kept(place) => kept[place as usize].clone(),
@@ -818,7 +819,8 @@ proptest! {
     }
 }
 
-// ---- single scenarios ------------------------------------------------------------------------------------------------
+// ---- single scenarios
+// ------------------------------------------------------------------------------------------------
 
 fn upsert(key: i64, time: i64, sequence: u64, value: i64) -> Row {
     Row { key, time, sequence, delete: false, values: BTreeMap::from([(0, Value::Int(value))]) }

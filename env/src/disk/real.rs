@@ -75,7 +75,7 @@ impl RealDisk {
         let jobs = Arc::new(Mutex::new(jobs));
         for n in 0..PATH_THREADS {
             let jobs = jobs.clone();
-            std::thread::Builder::new().name(format!("disk-names-{n}")).spawn(move || {
+            std::thread::Builder::new().name(format!("disk-paths-{n}")).spawn(move || {
                 // The lock is held while waiting, so one idle thread waits for a job and the others wait for the lock.
                 while let Some(job) = next_job(&jobs) {
                     job();

@@ -51,7 +51,7 @@ pub struct GroupLog {
 struct State {
     /// Counts the bytes of the entries in memory, over all groups of the node.
     memory: Gauge,
-    entries: BTreeMap<u64, Slot>,
+    entries: BTreeMap<u64, StoredEntry>,
     /// The log ID of the last entry. It is cached because every coalesced heartbeat reads it for every group, and a
     /// tree lookup misses the CPU cache.
     tail: Option<LogId>,
@@ -62,17 +62,17 @@ struct State {
     committed: Option<LogId>,
     purged: Option<LogId>,
     /// The indexes of entries that may still point into the segment buffers that WAL recovery read.
-    shared: Range<u64>,
+    shared_entries: Range<u64>,
 }
 
-struct Slot {
+struct StoredEntry {
     entry: Entry,
     bytes: u32,
     /// The total bytes of all earlier entries since this log was opened.
     before: u64,
 }
 
-impl Slot {
+impl StoredEntry {
     fn end(&self) -> u64 {
         self.before + u64::from(self.bytes)
     }
@@ -128,7 +128,7 @@ impl GroupLog {
                 return Err(bad(&format!("entry {index}"), &"entries before it are missing"));
             }
             if bytes.len() >= SHARED_BYTES_MIN {
-                state.shared.end = index.saturating_add(1);
+                state.shared_entries.end = index.saturating_add(1);
             }
             state.insert(entry, bytes.len());
         }
@@ -138,21 +138,21 @@ impl GroupLog {
     /// Copies about `bytes_max` bytes of recovered entries into their own allocations, and returns whether more remain.
     /// Until it is copied, an entry keeps its whole WAL segment in memory.
     pub(crate) fn copy_recovered(&self, bytes_max: u64) -> bool {
-        let State { entries, shared, .. } = &mut *self.lock();
+        let State { entries, shared_entries, .. } = &mut *self.lock();
         let mut bytes = 0;
-        for (index, slot) in entries.range_mut(shared.clone()) {
+        for (index, stored) in entries.range_mut(shared_entries.clone()) {
             if bytes >= bytes_max {
-                shared.start = *index;
+                shared_entries.start = *index;
                 return true;
             }
-            if let EntryPayload::Normal(command) = &mut slot.entry.payload
-                && slot.bytes as usize >= SHARED_BYTES_MIN
+            if let EntryPayload::Normal(command) = &mut stored.entry.payload
+                && stored.bytes as usize >= SHARED_BYTES_MIN
             {
                 command.bytes = Bytes::copy_from_slice(&command.bytes);
             }
-            bytes += u64::from(slot.bytes);
+            bytes += u64::from(stored.bytes);
         }
-        *shared = 0..0;
+        *shared_entries = 0..0;
         false
     }
 
@@ -164,7 +164,7 @@ impl GroupLog {
             vote: state.vote.as_ref().map(encode_vote),
             committed: state.committed.as_ref().map(encode_log_id),
             purged: state.purged.as_ref().map(|id| (id.index, encode_log_id(id))),
-            entries: state.entries.iter().map(|(index, slot)| (*index, encode_entry(&slot.entry))).collect(),
+            entries: state.entries.iter().map(|(index, stored)| (*index, encode_entry(&stored.entry))).collect(),
         }
     }
 
@@ -180,7 +180,7 @@ impl GroupLog {
 
     /// Returns the entry at `index`, if the log has it, without copying its command.
     pub(crate) fn entry(&self, index: u64) -> Option<Entry> {
-        self.lock().entries.get(&index).map(|slot| slot.entry.clone())
+        self.lock().entries.get(&index).map(|stored| stored.entry.clone())
     }
 
     /// The bytes of the entries after `index`, or of all entries for `None`.
@@ -191,7 +191,7 @@ impl GroupLog {
     /// Bytes of all entries since this log was opened, including purged ones.
     pub(crate) fn end_offset(&self) -> u64 {
         let state = self.lock();
-        state.entries.last_key_value().map_or(state.purged_bytes, |(_, slot)| slot.end())
+        state.entries.last_key_value().map_or(state.purged_bytes, |(_, stored)| stored.end())
     }
 
     /// The last index that may be purged so that at most `entries` entries and `bytes` bytes up to `covered` remain.
@@ -217,11 +217,11 @@ impl GroupLog {
     /// The values that the startup check examines. `covered` is the last entry in the snapshot.
     pub(crate) fn bounds(&self, covered: Option<LogId>) -> LogBounds {
         let state = self.lock();
-        let at = |id: Option<LogId>| id.and_then(|id| state.entries.get(&id.index)).map(|slot| slot.entry.log_id);
+        let at = |id: Option<LogId>| id.and_then(|id| state.entries.get(&id.index)).map(|stored| stored.entry.log_id);
         LogBounds {
             vote: state.vote,
             purged: state.purged,
-            first: state.entries.first_key_value().map(|(_, slot)| slot.entry.log_id),
+            first: state.entries.first_key_value().map(|(_, stored)| stored.entry.log_id),
             last: state.last(),
             committed: state.committed,
             at_snapshot: at(covered),
@@ -281,7 +281,7 @@ impl GroupLog {
 
 /// Whether the simulator has injected the bug in which a restart forgets a granted lease. The replica then skips its
 /// voting delay at startup, and openraft reads its stored vote as uncommitted.
-pub(crate) fn forgets_leases() -> bool {
+pub(crate) fn ignores_voting_delay() -> bool {
     planted!(VoteAfterRestart)
 }
 
@@ -300,46 +300,46 @@ impl State {
     fn new(memory: Gauge) -> Self {
         let (entries, entry_bytes, purged_bytes) = Default::default();
         let (tail, vote, committed, purged) = Default::default();
-        Self { memory, entries, tail, entry_bytes, purged_bytes, vote, committed, purged, shared: 0..0 }
+        Self { memory, entries, tail, entry_bytes, purged_bytes, vote, committed, purged, shared_entries: 0..0 }
     }
 
     fn insert(&mut self, entry: Entry, bytes: usize) {
         let index = entry.log_id.index;
         assert!(self.entries.last_key_value().is_none_or(|(last, _)| *last < index), "entries come in their order");
-        let before = self.entries.last_key_value().map_or(self.purged_bytes, |(_, slot)| slot.end());
+        let before = self.entries.last_key_value().map_or(self.purged_bytes, |(_, stored)| stored.end());
         self.entry_bytes += bytes as u64;
         self.memory.add(bytes as u64);
         self.tail = Some(entry.log_id);
-        self.entries.insert(index, Slot { entry, bytes: bytes as u32, before });
+        self.entries.insert(index, StoredEntry { entry, bytes: bytes as u32, before });
     }
 
     /// The bytes of the entries after `index`.
     fn bytes_after(&self, index: Option<u64>) -> u64 {
         let from = index.map_or(0, |index| index + 1);
-        let first = self.entries.range(from..).next().map(|(_, slot)| slot.before);
-        let end = self.entries.last_key_value().map_or(0, |(_, slot)| slot.end());
+        let first = self.entries.range(from..).next().map(|(_, stored)| stored.before);
+        let end = self.entries.last_key_value().map_or(0, |(_, stored)| stored.end());
         first.map_or(0, |before| end - before)
     }
 
     fn purge_limit(&self, covered: u64, entries: u64, bytes: u64) -> Option<u64> {
         let mut kept = 0;
         let mut newest_first = self.entries.range(..=covered).rev().enumerate();
-        newest_first.find_map(|(count, (index, slot))| {
-            kept += u64::from(slot.bytes);
+        newest_first.find_map(|(count, (index, stored))| {
+            kept += u64::from(stored.bytes);
             let is_too_much = kept > bytes && (count > 0 || bytes == 0);
             (count as u64 >= entries || is_too_much).then_some(*index)
         })
     }
 
     fn remove(&mut self, indices: impl RangeBounds<u64>) {
-        let gone: Vec<u64> = self.entries.range(indices).map(|(index, _)| *index).collect();
-        for index in gone {
-            let slot = self.entries.remove(&index).expect("the index was just listed");
-            self.entry_bytes -= u64::from(slot.bytes);
-            self.memory.sub(u64::from(slot.bytes));
-            self.purged_bytes = self.purged_bytes.max(slot.end());
+        let removed: Vec<u64> = self.entries.range(indices).map(|(index, _)| *index).collect();
+        for index in removed {
+            let stored = self.entries.remove(&index).expect("the index was just listed");
+            self.entry_bytes -= u64::from(stored.bytes);
+            self.memory.sub(u64::from(stored.bytes));
+            self.purged_bytes = self.purged_bytes.max(stored.end());
         }
-        self.tail = self.entries.last_key_value().map(|(_, slot)| slot.entry.log_id);
+        self.tail = self.entries.last_key_value().map(|(_, stored)| stored.entry.log_id);
     }
 
     fn last(&self) -> Option<LogId> {
@@ -351,15 +351,15 @@ impl State {
     fn check(&self) {
         let mut last = self.purged;
         let mut bytes = 0;
-        for (index, slot) in &self.entries {
-            assert_eq!(*index, slot.entry.log_id.index);
+        for (index, stored) in &self.entries {
+            assert_eq!(*index, stored.entry.log_id.index);
             if let Some(last) = &last {
                 assert_eq!(*index, last.index + 1, "the log has a gap after {}", last.index);
-                assert!(slot.entry.log_id.leader_id >= last.leader_id, "terms fall at {index}");
+                assert!(stored.entry.log_id.leader_id >= last.leader_id, "terms fall at {index}");
             }
-            assert_eq!(slot.before, self.entries[self.entries.keys().next().expect("there is one")].before + bytes);
-            bytes += u64::from(slot.bytes);
-            last = Some(slot.entry.log_id);
+            assert_eq!(stored.before, self.entries[self.entries.keys().next().expect("there is one")].before + bytes);
+            bytes += u64::from(stored.bytes);
+            last = Some(stored.entry.log_id);
         }
         assert_eq!((bytes, last), (self.entry_bytes, self.last()));
     }
@@ -367,12 +367,12 @@ impl State {
     fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> Vec<Entry> {
         let mut bytes = 0;
         let mut out: Vec<Entry> = Vec::new();
-        for slot in self.entries.range(range).map(|(_, slot)| slot) {
-            bytes += slot.bytes as usize;
+        for stored in self.entries.range(range).map(|(_, stored)| stored) {
+            bytes += stored.bytes as usize;
             if bytes > bytes_max && !out.is_empty() {
                 break;
             }
-            out.push(slot.entry.clone());
+            out.push(stored.entry.clone());
         }
         out
     }
@@ -408,7 +408,7 @@ impl RaftLogReader<StoaTypes> for GroupLog {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.lock().vote.map(|vote| Vote { committed: vote.committed && !forgets_leases(), ..vote }))
+        Ok(self.lock().vote.map(|vote| Vote { committed: vote.committed && !ignores_voting_delay(), ..vote }))
     }
 }
 
@@ -456,7 +456,7 @@ impl RaftLogStorage<StoaTypes> for GroupLog {
         let conflict_index = {
             let state = self.lock();
             let is_present = |entry: &Entry| {
-                state.entries.get(&entry.log_id.index).is_some_and(|slot| slot.entry.log_id == entry.log_id)
+                state.entries.get(&entry.log_id.index).is_some_and(|stored| stored.entry.log_id == entry.log_id)
             };
             while entries.next_if(is_present).is_some() {}
             entries.peek().map(|entry| entry.log_id.index).filter(|index| state.entries.contains_key(index))
@@ -543,7 +543,7 @@ mod tests {
         let check = |state: &State| {
             state.check();
             for from in 0..30 {
-                let slots = state.entries.range(from + 1..).map(|(_, slot)| u64::from(slot.bytes));
+                let slots = state.entries.range(from + 1..).map(|(_, stored)| u64::from(stored.bytes));
                 assert_eq!(state.bytes_after(Some(from)), slots.sum::<u64>(), "after {from}");
             }
             assert_eq!(state.bytes_after(None), state.entry_bytes);

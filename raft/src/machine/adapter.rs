@@ -245,7 +245,7 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
 fn set_newest(newest: &Mutex<Option<SnapshotHandle>>, snapshot: SnapshotHandle) {
     let mut newest = newest.lock().expect("nothing panics while it holds a handle");
     let covered = |handle: &SnapshotHandle| log_order(handle.meta.last_log_id.as_ref());
-    if newest.as_ref().is_none_or(|known| covered(known) <= covered(&snapshot)) {
+    if newest.as_ref().is_none_or(|current| covered(current) <= covered(&snapshot)) {
         *newest = Some(snapshot);
     }
 }
@@ -341,8 +341,8 @@ impl SnapshotBuilder {
         };
         let mut bytes = 0;
         loop {
-            let (is_urgent, step) = (self.background.are_snapshots_urgent(), move || Step::take(parts));
-            let Step { reused, next, rest } = if is_urgent { step() } else { self.background.run(step).await }?;
+            let (is_urgent, step) = (self.background.are_snapshots_urgent(), move || PartBatch::take(parts));
+            let PartBatch { reused, next, rest } = if is_urgent { step() } else { self.background.run(step).await }?;
             parts = rest;
             for run in reused.chunk_by(|number, next| *next == number + 1) {
                 let base = self.base.as_ref();
@@ -368,13 +368,13 @@ impl SnapshotBuilder {
 }
 
 /// One step of encoding or merging: any reused chunks, and then a new chunk, a pause or the end.
-struct Step {
+struct PartBatch {
     reused: Vec<u32>,
     next: Option<SnapshotPart>,
     rest: Parts,
 }
 
-impl Step {
+impl PartBatch {
     fn take(mut rest: Parts) -> io::Result<Self> {
         let mut reused = Vec::new();
         loop {

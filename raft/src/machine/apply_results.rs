@@ -39,10 +39,10 @@ const SKIPPED_MAX: usize = 1 << 18;
 
 /// The skipped entries of one replica's log, and the index from which consumers retain the log.
 #[derive(Debug, Default)]
-pub struct ApplyResults(Mutex<Known>);
+pub struct ApplyResults(Mutex<State>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct State {
     /// The results are known for all applied entries after this index.
     after: LogIndex,
     /// In ascending order, each with a bit for every skipped write of the entry.
@@ -66,14 +66,16 @@ impl ApplyResults {
         };
         let mask = match outcome {
             Outcome::Packed(_) if planted!(DeliverWholePack) => 0,
-            Outcome::Packed(outcomes) => outcomes.iter().rfold(0, |mask, of| mask << 1 | u64::from(is_skipped(of))),
+            Outcome::Packed(outcomes) => {
+                outcomes.iter().rfold(0, |mask, outcome| mask << 1 | u64::from(is_skipped(outcome)))
+            }
             _ if is_skipped(outcome) => ALL,
             _ => 0,
         };
         if mask != 0 {
-            let mut known = self.lock();
-            known.skipped.push_back((index, mask));
-            known.enforce_limit();
+            let mut state = self.lock();
+            state.skipped.push_back((index, mask));
+            state.enforce_limit();
         }
     }
 
@@ -85,9 +87,9 @@ impl ApplyResults {
     /// Returns a bit for each skipped write of an applied entry, lowest bit first. If that is unknown, the error is the
     /// index after which results are known.
     pub(crate) fn skipped_mask(&self, index: LogIndex) -> Result<u64, LogIndex> {
-        let known = self.lock();
-        let mask = known.skipped.binary_search_by_key(&index, |(index, _)| *index).map_or(0, |at| known.skipped[at].1);
-        if index > known.after { Ok(mask) } else { Err(known.after) }
+        let state = self.lock();
+        let mask = state.skipped.binary_search_by_key(&index, |(index, _)| *index).map_or(0, |at| state.skipped[at].1);
+        if index > state.after { Ok(mask) } else { Err(state.after) }
     }
 
     pub(crate) fn known_after(&self) -> LogIndex {
@@ -129,25 +131,25 @@ impl ApplyResults {
     }
 
     fn encode(&self, through: LogIndex) -> Option<Vec<u8>> {
-        let known = self.lock();
-        known.retained_after?;
-        let has_masks = known.skipped.iter().any(|(_, mask)| *mask != ALL);
+        let state = self.lock();
+        state.retained_after?;
+        let has_masks = state.skipped.iter().any(|(_, mask)| *mask != ALL);
         let mut out = if has_masks { MAGIC_MASKS } else { MAGIC }.to_vec();
-        (known.after, through).put(&mut out);
+        (state.after, through).put(&mut out);
         match has_masks {
-            true => put_list(&Vec::from_iter(known.skipped.iter().copied()), &mut out),
-            false => put_list(&Vec::from_iter(known.skipped.iter().map(|(index, _)| *index)), &mut out),
+            true => put_list(&Vec::from_iter(state.skipped.iter().copied()), &mut out),
+            false => put_list(&Vec::from_iter(state.skipped.iter().map(|(index, _)| *index)), &mut out),
         }
         crc32fast::hash(&out).put(&mut out);
         Some(out)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Known {
+impl State {
     fn forget(&mut self, through: LogIndex) {
         self.after = self.after.max(through);
         self.skipped.drain(..self.skipped.partition_point(|(index, _)| *index <= through));

@@ -171,7 +171,7 @@ impl PartitionMachine {
     pub fn recent_writes(&self, group: FeatureGroupId, session: u128) -> RecentWrites {
         let mut recent = self.writers.of(group);
         // The time of the last write is unknown after a start from a snapshot. An upper bound is used instead.
-        let is_empty = recent.has_only_fill || self.partition.groups().all(|known| known.id != group);
+        let is_empty = recent.has_only_fill || self.partition.groups().all(|defined| defined.id != group);
         let upper_bound_us = if is_empty { i64::MIN } else { self.partition.time_us() };
         recent.written_us = self.view.reader().statistics(group, 0).written_us.unwrap_or(upper_bound_us);
         recent.has_session = self.partition.session(session).last > 0;
@@ -267,7 +267,7 @@ impl Machine for PartitionMachine {
         let files = self.files.clone();
         let parts = match (self.cluster_version)() >= WRITES_VERSION {
             true => self.partition.snapshot_with_deltas(base.as_ref()),
-            false => self.partition.snapshot_over(base.as_ref()),
+            false => self.partition.snapshot_reusing(base.as_ref()),
         };
         Box::new(parts.map(move |part| part.map_err(|error| snapshot_error(&files, &error))))
     }
@@ -312,8 +312,8 @@ impl Machine for PartitionMachine {
 /// The error for a damaged snapshot, with the name of the affected file if it is known.
 fn snapshot_error(files: &[PathBuf], error: &RestoreError) -> io::Error {
     let file = error.chunk().and_then(|chunk| files.get(chunk as usize));
-    let place = file.map_or_else(String::new, |file| format!(" ({})", file.display()));
-    io::Error::new(io::ErrorKind::InvalidData, format!("cannot load this replica's snapshot: {error}{place}"))
+    let file_suffix = file.map_or_else(String::new, |file| format!(" ({})", file.display()));
+    io::Error::new(io::ErrorKind::InvalidData, format!("cannot load this replica's snapshot: {error}{file_suffix}"))
 }
 
 #[cfg(test)]

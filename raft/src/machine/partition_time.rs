@@ -57,13 +57,13 @@ impl PartitionTime {
     /// Records that the log's time has advanced to `stamp_us`.
     pub fn advance(&self, stamp_us: i64, now: BootTime) {
         let (now_us, offset) = (micros(now), self.offset.load(Ordering::Relaxed));
-        let passed = now_us.saturating_sub(self.advanced_at.load(Ordering::Relaxed));
+        let elapsed_us = now_us.saturating_sub(self.advanced_at.load(Ordering::Relaxed));
         if self.would_leap(stamp_us, now) {
             self.leapt_at.store(now_us, Ordering::Relaxed);
         }
         // Round up, because timestamps may arrive in quick succession.
-        let gained = passed.saturating_mul(DRIFT_PPM_MAX).saturating_add(999_999) / 1_000_000;
-        let estimate = if offset == UNKNOWN { UNKNOWN } else { offset.saturating_sub(gained) };
+        let drift_us = elapsed_us.saturating_mul(DRIFT_PPM_MAX).saturating_add(999_999) / 1_000_000;
+        let estimate = if offset == UNKNOWN { UNKNOWN } else { offset.saturating_sub(drift_us) };
         self.offset.store(stamp_us.saturating_sub(now_us).max(estimate), Ordering::Relaxed);
         self.advanced_at.store(now_us, Ordering::Relaxed);
         if self.rewound.load(Ordering::Relaxed) {

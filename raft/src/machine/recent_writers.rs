@@ -52,10 +52,10 @@ impl RecentWriters {
             (Command::Rewind { .. } | Command::RewindClock { .. } | Command::Repartition { .. }, _) => self.0.clear(),
             (Command::Define(group), _) if group.has_ended() => _ = self.0.remove(&group.id),
             (Command::Define(group), Outcome::Defined) => {
-                let (known, recent) = (view.definitions(), self.0.entry(group.id).or_default());
-                match known.iter().find(|known| known.id == group.id) {
+                let (current, recent) = (view.definitions(), self.0.entry(group.id).or_default());
+                match current.iter().find(|current| current.id == group.id) {
                     None => recent.has_only_fill = true,
-                    Some(known) if known.schema_version < group.schema_version => recent.sessions.clear(),
+                    Some(current) if current.schema_version < group.schema_version => recent.sessions.clear(),
                     Some(_) => {}
                 }
             }

@@ -44,11 +44,11 @@ pub fn decode_batch(batch: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
 /// Handles all requests of a batch concurrently, so that their entries share a WAL sync, and returns the batch of
 /// responses.
 ///
-/// Finished responses wait for the others for half of the caller's timeout `limit`, so that one stuck group cannot fail
-/// the others. If none has finished by then, all get until seven eighths of `limit`.
+/// Finished responses wait for the others for half of the caller's `timeout`, so that one stuck group cannot fail
+/// the others. If none has finished by then, all get until seven eighths of `timeout`.
 pub async fn handle_batch<F: Future<Output = Vec<u8>>>(
     batch: &Bytes,
-    limit: Duration,
+    timeout: Duration,
     handle: impl Fn(Bytes) -> F,
 ) -> Result<Vec<u8>, DecodeError> {
     let requests = decode_batch(batch)?;
@@ -57,7 +57,7 @@ pub async fn handle_batch<F: Future<Output = Vec<u8>>>(
     for (at, request) in requests.into_iter().enumerate() {
         pending.push(handle(request).map(move |response| (at, response)));
     }
-    for wait in [limit / 2, limit / 8 * 3] {
+    for wait in [timeout / 2, timeout / 8 * 3] {
         let all = async {
             while let Some((at, response)) = pending.next().await {
                 responses[at] = response;

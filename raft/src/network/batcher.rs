@@ -1,8 +1,9 @@
 //! Batches the Raft requests that all groups send to one peer. [`super::batch`] has the wire format.
 //!
-//! A request is sent immediately if no batch is in flight in its lane. Otherwise it waits until that batch is answered,
-//! its own batch is full, or [`LINGER`] has passed. So batches grow with the load, and a lost batch delays the next
-//! only briefly. Each link between two replicas has one request outstanding at a time, which bounds the queues.
+//! A request is sent immediately if no batch is in flight in its route. Otherwise it waits until that batch is
+//! answered, its own batch is full, or [`LINGER`] has passed. So batches grow with the load, and a lost batch delays
+//! the next only briefly. Each link between two replicas has one request outstanding at a time, which bounds the
+//! queues.
 //!
 //! An overloaded node can need longer than one heartbeat interval to respond. Timing out then would cause retries that
 //! keep every group awake, so the node [extends the timeouts](MessageBatcher::set_extra_timeout) while many groups are
@@ -25,7 +26,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::network::batch::{BATCH_MESSAGES_MAX, decode_batch, put_message};
 use crate::network::envelope::{Envelope, RaftRequest, encode_message_into};
-use crate::network::link::append_limit;
+use crate::network::link::append_timeout;
 use crate::network::peers::{CallError, Peers};
 
 /// A batch is full at this many bytes of entries, about a millisecond on a fast link. A larger request is sent alone.
@@ -41,19 +42,19 @@ const LINGER: Duration = Duration::from_millis(3);
 
 /// Identifies the requests that may share a batch. All responses of a batch wait for the slowest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Lane {
+pub(crate) struct Route {
     pub node: NodeId,
     pub channel: Channel,
     /// The timeout of each request, excluding the time to transfer its entries.
-    pub limit: Duration,
-    /// Whether the link's last response missed its batch. Slow links share a lane, so that they do not delay the
+    pub timeout: Duration,
+    /// Whether the link's last response missed its batch. Slow links share a route, so that they do not delay the
     /// others.
     pub is_slow: bool,
 }
 
-impl Lane {
+impl Route {
     fn with_extra_timeout(self, extra_us: &AtomicU64) -> Self {
-        Self { limit: self.limit + Duration::from_micros(extra_us.load(Ordering::Relaxed)), ..self }
+        Self { timeout: self.timeout + Duration::from_micros(extra_us.load(Ordering::Relaxed)), ..self }
     }
 }
 
@@ -65,13 +66,13 @@ struct PendingRequest {
 }
 
 #[derive(Default)]
-struct LaneQueue {
+struct RouteQueue {
     /// The pending requests, and the total bytes of their entries.
     state: Mutex<(VecDeque<PendingRequest>, usize)>,
     pushed: Notify,
 }
 
-/// Sends the Raft requests of all groups on a node in batches, with one queue and task per lane. Clones share them.
+/// Sends the Raft requests of all groups on a node in batches, with one queue and task per route. Clones share them.
 #[derive(Clone, Default)]
 pub struct MessageBatcher(Arc<Shared>);
 
@@ -82,7 +83,7 @@ struct Shared {
     extra_us: Arc<AtomicU64>,
     /// The number of requests with entries that await a response.
     appends: AtomicUsize,
-    lanes: Mutex<BTreeMap<Lane, Arc<LaneQueue>>>,
+    queues: Mutex<BTreeMap<Route, Arc<RouteQueue>>>,
     tasks: TaskGroup,
 }
 
@@ -109,7 +110,7 @@ impl MessageBatcher {
     }
 
     /// Adds this time to the timeouts of later requests. It must not exceed
-    /// [`RaftTiming::crowd_slack`](crate::RaftTiming::crowd_slack).
+    /// [`RaftTiming::overload_timeout_extension`](crate::RaftTiming::overload_timeout_extension).
     pub fn set_extra_timeout(&self, extra: Duration) {
         self.0.extra_us.store(extra.as_micros() as u64, Ordering::Relaxed);
     }
@@ -124,36 +125,36 @@ impl MessageBatcher {
     pub(crate) async fn call(
         &self,
         peers: &Peers,
-        lane: Lane,
+        route: Route,
         (envelope, request): (Envelope, RaftRequest),
         bytes: usize,
     ) -> Result<Bytes, CallError> {
-        if lane.channel == Channel::Snapshot || !self.0.is_batching.load(Ordering::Relaxed) {
+        if route.channel == Channel::Snapshot || !self.0.is_batching.load(Ordering::Relaxed) {
             let mut body = FramedBody::with_capacity(REQUEST_BYTES + bytes);
             encode_message_into(&envelope, &request, body.out());
-            let limit = append_limit(lane.with_extra_timeout(&self.0.extra_us).limit, bytes);
+            let timeout = append_timeout(route.with_extra_timeout(&self.0.extra_us).timeout, bytes);
             // Boxed to keep the future of every link small.
-            return Box::pin(peers.send(lane.node, lane.channel, Kind::Raft, body, limit)).await;
+            return Box::pin(peers.send(route.node, route.channel, Kind::Raft, body, timeout)).await;
         }
         let _in_flight = (bytes > 0).then(|| InFlightAppend::new(&self.0.appends));
         let (response, receiver) = oneshot::channel();
-        self.queue(peers, lane).push(PendingRequest { envelope, request, bytes, response });
+        self.queue(peers, route).push(PendingRequest { envelope, request, bytes, response });
         receiver
             .await
-            .map_err(|_| CallError::BadAnswer { node: lane.node, why: "the response batch is incomplete".into() })?
+            .map_err(|_| CallError::BadAnswer { node: route.node, why: "the response batch is incomplete".into() })?
     }
 
-    fn queue(&self, peers: &Peers, lane: Lane) -> Arc<LaneQueue> {
+    fn queue(&self, peers: &Peers, route: Route) -> Arc<RouteQueue> {
         let open = || {
-            let queue = Arc::new(LaneQueue::default());
-            self.0.tasks.spawn("courier", run_lane(peers.clone(), lane, queue.clone(), self.0.extra_us.clone()));
+            let queue = Arc::new(RouteQueue::default());
+            self.0.tasks.spawn("batcher", run_route(peers.clone(), route, queue.clone(), self.0.extra_us.clone()));
             queue
         };
-        self.0.lanes.lock().unwrap_or_else(PoisonError::into_inner).entry(lane).or_insert_with(open).clone()
+        self.0.queues.lock().unwrap_or_else(PoisonError::into_inner).entry(route).or_insert_with(open).clone()
     }
 }
 
-impl LaneQueue {
+impl RouteQueue {
     fn lock(&self) -> MutexGuard<'_, (VecDeque<PendingRequest>, usize)> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -204,9 +205,9 @@ fn is_full(requests: usize, bytes: usize) -> bool {
     requests >= BATCH_MESSAGES_MAX || bytes > BATCH_BYTES
 }
 
-async fn run_lane(peers: Peers, lane: Lane, queue: Arc<LaneQueue>, extra_us: Arc<AtomicU64>) {
+async fn run_route(peers: Peers, route: Route, queue: Arc<RouteQueue>, extra_us: Arc<AtomicU64>) {
     let unacked = AtomicUsize::new(0);
-    let (mut in_flight, mut gatherer) = (FuturesUnordered::new(), BatchWaiter::default());
+    let (mut in_flight, mut batch_waiter) = (FuturesUnordered::new(), BatchWaiter::default());
     loop {
         tokio::select! {
             biased;
@@ -220,16 +221,16 @@ async fn run_lane(peers: Peers, lane: Lane, queue: Arc<LaneQueue>, extra_us: Arc
             _ = stoa_env::timeout(LINGER, queue.wait_until(is_full)) => {}
         }
         // Heartbeats and votes must not wait for a larger batch.
-        if lane.channel == Channel::Append {
-            gatherer.wait_for_batch(|| queue.pending()).await;
+        if route.channel == Channel::Append {
+            batch_waiter.wait_for_batch(|| queue.pending()).await;
         }
-        in_flight.push(send_batch(&peers, lane.with_extra_timeout(&extra_us), queue.take(), &unacked));
+        in_flight.push(send(&peers, route.with_extra_timeout(&extra_us), queue.take(), &unacked));
     }
 }
 
-/// Sends one batch and distributes its responses. `unacked` counts the entries of the lane's unanswered
+/// Sends one batch and distributes its responses. `unacked` counts the entries of the route's unanswered
 /// batches.
-async fn send_batch(peers: &Peers, lane: Lane, (requests, bytes): (Vec<PendingRequest>, usize), unacked: &AtomicUsize) {
+async fn send(peers: &Peers, route: Route, (requests, bytes): (Vec<PendingRequest>, usize), unacked: &AtomicUsize) {
     let mut body = FramedBody::with_capacity(requests.len() * REQUEST_BYTES + bytes);
     let mut callers = Vec::with_capacity(requests.len());
     for PendingRequest { envelope, request, response, .. } in requests {
@@ -238,9 +239,9 @@ async fn send_batch(peers: &Peers, lane: Lane, (requests, bytes): (Vec<PendingRe
     }
     let ahead = unacked.fetch_add(bytes, Ordering::Relaxed).min(AHEAD_BYTES_MAX);
     let response =
-        peers.send(lane.node, lane.channel, Kind::Bundle, body, append_limit(lane.limit, ahead + bytes)).await;
+        peers.send(route.node, route.channel, Kind::Bundle, body, append_timeout(route.timeout, ahead + bytes)).await;
     unacked.fetch_sub(bytes, Ordering::Relaxed);
-    let bad = |error: stoa_protocol::DecodeError| CallError::BadAnswer { node: lane.node, why: error.to_string() };
+    let bad = |error: stoa_protocol::DecodeError| CallError::BadAnswer { node: route.node, why: error.to_string() };
     // Sending fails if the caller was cancelled, which is harmless.
     match response.and_then(|response| decode_batch(&response).map_err(bad)) {
         Ok(responses) => callers.into_iter().zip(responses).for_each(|(caller, bytes)| drop(caller.send(Ok(bytes)))),
@@ -264,10 +265,10 @@ mod tests {
     struct EchoTransport(Arc<Mutex<Vec<(usize, Duration)>>>);
 
     impl Transport for EchoTransport {
-        async fn call(&self, _: Peer, _: Channel, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+        async fn call(&self, _: Peer, _: Channel, request: Bytes, timeout: Duration) -> Result<Bytes, TransportError> {
             let (header, body) = decode_frame(&request).unwrap();
             let calls = if header.kind == Kind::Raft as u16 { 1 } else { decode_batch(&body).unwrap().len() };
-            self.0.lock().unwrap().push((calls, limit));
+            self.0.lock().unwrap().push((calls, timeout));
             stoa_env::sleep(Duration::from_millis(50)).await;
             Ok(encode_frame(&FrameHeader { kind: header.kind | ANSWER, ..header }, &body))
         }
@@ -282,12 +283,13 @@ mod tests {
         let transport = EchoTransport::default();
         let peers = Peers::new(transport.clone(), ClusterId(1));
         peers.learn(NodeId(2), "127.0.0.1:2".parse().unwrap());
-        let lane = Lane { node: NodeId(2), channel: Channel::Append, limit: Duration::from_secs(1), is_slow: false };
+        let route =
+            Route { node: NodeId(2), channel: Channel::Append, timeout: Duration::from_secs(1), is_slow: false };
         let send = async |(group, &(after_ms, bytes)): (u64, &(u64, usize))| {
             stoa_env::sleep(Duration::from_millis(after_ms)).await;
             let envelope = Envelope { partition: PartitionId(group), to: ReplicaId(2), from: ReplicaId(1) };
             let request = RaftRequest::SnapshotEnd { transfer: 0, vote: Vote::new(1, 1) };
-            let response = batcher.call(&peers, lane, (envelope, request), bytes).await.unwrap();
+            let response = batcher.call(&peers, route, (envelope, request), bytes).await.unwrap();
             assert_eq!(
                 crate::network::envelope::decode_envelope(&response).unwrap().0,
                 envelope,
@@ -316,7 +318,7 @@ mod tests {
     async fn a_batch_timeout_covers_earlier_batches_for_up_to_a_second() {
         let half = AHEAD_BYTES_MAX / 2;
         let sent = with_limits(&batching(), &[(1, half), (10, half), (20, half), (30, half), (200, half)]).await;
-        let limits: Vec<_> = sent.iter().map(|(_, limit)| limit.as_millis()).collect();
+        let limits: Vec<_> = sent.iter().map(|(_, timeout)| timeout.as_millis()).collect();
         assert_eq!(limits, [1_500, 2_000, 2_500, 2_500, 1_500]);
     }
 
@@ -330,7 +332,7 @@ mod tests {
             }
         };
         let (sent, ()) = tokio::join!(with_limits(&batcher, &[(1, 0), (150, 0), (250, 0)]), overload);
-        assert_eq!(sent.iter().map(|(_, limit)| limit.as_millis()).collect::<Vec<_>>(), [1_000, 1_300, 1_000]);
+        assert_eq!(sent.iter().map(|(_, timeout)| timeout.as_millis()).collect::<Vec<_>>(), [1_000, 1_300, 1_000]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -25,22 +25,22 @@ pub enum DurableAck {
 impl DurableAck {
     /// What `response` to `request` acknowledges, if anything.
     pub fn of(request: &RaftRequest, response: &RaftResponse) -> Option<Self> {
-        let end = |id: &crate::log::types::LogId| LogPosition { index: id.index, term: id.leader_id.term };
+        let position = |id: &crate::log::types::LogId| LogPosition { index: id.index, term: id.leader_id.term };
         match (request, response) {
             (RaftRequest::Vote(request), RaftResponse::Vote(response)) if response.vote_granted => {
                 let candidate = ReplicaId(request.vote.leader_id.voted_for);
                 Some(Self::Vote { term: request.vote.leader_id.term, candidate })
             }
             (RaftRequest::Append(append), RaftResponse::Append(AppendResponse::All)) => {
-                append.entries.last().map(|entry| Self::Entries(end(&entry.log_id)))
+                append.entries.last().map(|entry| Self::Entries(position(&entry.log_id)))
             }
             (RaftRequest::Append(_), RaftResponse::Append(AppendResponse::UpTo(Some(id)))) => {
-                Some(Self::Entries(end(id)))
+                Some(Self::Entries(position(id)))
             }
             (RaftRequest::SnapshotBegin { vote, meta, .. }, RaftResponse::SnapshotInstalled(response))
                 if response.vote == *vote =>
             {
-                decode_snapshot_meta(meta).ok()?.last_log_id.map(|id| Self::Entries(end(&id)))
+                decode_snapshot_meta(meta).ok()?.last_log_id.map(|id| Self::Entries(position(&id)))
             }
             _ => None,
         }

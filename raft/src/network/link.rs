@@ -42,7 +42,7 @@ use stoa_protocol::{NodeId, PartitionId, ReplicaId};
 use crate::log::group_log::REPLICATION_BYTES_MAX;
 use crate::log::types::{Command, Entry, LogId, Member, StoaTypes, Vote, encode_snapshot_meta};
 use crate::network::backoff::BackoffInterrupt;
-use crate::network::batcher::{Lane, MessageBatcher};
+use crate::network::batcher::{MessageBatcher, Route};
 use crate::network::envelope::{Envelope, RaftRequest, RaftResponse, decode_envelope, decode_message};
 use crate::network::messages::AppendResponse;
 use crate::network::pacing::{Pacing, Schedule};
@@ -53,7 +53,7 @@ use crate::snapshot::handle::SnapshotHandle;
 
 /// How long the sender waits for a snapshot to be installed before it asks again, in case the response was lost. The
 /// receiver continues the installation, and answers the new request when it has finished.
-const SNAPSHOT_INSTALL_LIMIT: Duration = Duration::from_secs(3);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How often a chunk is sent before the transfer is aborted. If the leader has a newer snapshot by then, everything
 /// sent so far is wasted.
@@ -68,7 +68,7 @@ const CHUNK_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// The timeout of a snapshot request, excluding the time for its bytes. It allows for a write and a sync on a busy
 /// disk. A request to a node that has died stalls the transfer for this long.
-const TRANSFER_CALL_LIMIT: Duration = Duration::from_secs(1);
+const TRANSFER_CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Snapshot slices covered by one reservation at the receiver, which costs a round trip.
 const SLICES_RESERVED: usize = 8;
@@ -112,7 +112,7 @@ pub struct GroupNetwork {
     transfers: Arc<AtomicU64>,
     acknowledged: Arc<Acknowledged>,
     /// Tracks the bytes of entries per append.
-    appended: Gauge,
+    append_bytes: Gauge,
     pub(crate) backoff: BackoffInterrupt,
     pacing: Arc<Pacing>,
 }
@@ -129,7 +129,7 @@ impl GroupNetwork {
         bounds: &Bounds,
     ) -> Self {
         let (transfers, acknowledged) = Default::default();
-        let appended = bounds.gauge("bytes of entries of an append", REPLICATION_BYTES_MAX as u64);
+        let append_bytes = bounds.gauge("bytes of entries of an append", REPLICATION_BYTES_MAX as u64);
         Self {
             peers,
             batcher,
@@ -138,7 +138,7 @@ impl GroupNetwork {
             from,
             transfers,
             acknowledged,
-            appended,
+            append_bytes,
             backoff: BackoffInterrupt::new(),
             pacing,
         }
@@ -152,21 +152,21 @@ impl GroupNetwork {
 /// follower counts toward no quorum, and visibly falls behind.
 #[derive(Default)]
 struct Acknowledged {
-    upto: Mutex<BTreeMap<ReplicaId, (u64, u64)>>,
+    highest_index: Mutex<BTreeMap<ReplicaId, (u64, u64)>>,
     /// The last term in which each follower's loss of entries was logged.
     logged: Mutex<BTreeMap<ReplicaId, u64>>,
 }
 
 impl Acknowledged {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, (u64, u64)>> {
-        self.upto.lock().unwrap_or_else(|e| e.into_inner())
+        self.highest_index.lock().unwrap_or_else(|e| e.into_inner())
     }
 
     /// Records that `replica` has acknowledged all entries up to `index` in `term`.
     fn record(&self, replica: ReplicaId, term: u64, index: u64) {
         let mut all = self.lock();
-        let known = all.entry(replica).or_default();
-        *known = (term, index).max(*known);
+        let highest = all.entry(replica).or_default();
+        *highest = (term, index).max(*highest);
     }
 
     /// Returns `true` only for the first call per replica and term, so that a loss is logged once.
@@ -177,7 +177,7 @@ impl Acknowledged {
 
     /// Whether `replica` has acknowledged the entry at `index` in this same term.
     fn has(&self, replica: ReplicaId, term: u64, index: u64) -> bool {
-        self.lock().get(&replica).is_some_and(|(of, upto)| *of == term && index <= *upto)
+        self.lock().get(&replica).is_some_and(|&(acked_term, acked)| acked_term == term && index <= acked)
     }
 }
 
@@ -226,7 +226,7 @@ impl Window {
 }
 
 /// The timeout of an append with `bytes` of entries.
-pub(crate) fn append_limit(heartbeat: Duration, bytes: usize) -> Duration {
+pub(crate) fn append_timeout(heartbeat: Duration, bytes: usize) -> Duration {
     heartbeat + Duration::from_secs(1) * bytes as u32 / APPEND_RATE_MIN as u32
 }
 
@@ -252,16 +252,16 @@ fn network_error(why: impl ToString) -> NetworkError<StoaTypes> {
 }
 
 impl ReplicaLink {
-    /// Sends a request. The time to transfer its entries is added to the timeout `limit`.
+    /// Sends a request. The time to transfer its entries is added to `timeout`.
     async fn call(
         &mut self,
         channel: Channel,
         call: RaftRequest,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<RaftResponse, NetworkError<StoaTypes>> {
         if !self.group.rollback_checks.has_passed(self.node) {
             // Pause before failing, because openraft would retry immediately.
-            stoa_env::sleep(ROLLBACK_CHECK_PAUSE.min(limit)).await;
+            stoa_env::sleep(ROLLBACK_CHECK_PAUSE.min(timeout)).await;
             return Err(network_error(format!(
                 "node {} has not yet checked this data directory for a disk rollback",
                 self.node
@@ -271,13 +271,9 @@ impl ReplicaLink {
             RaftRequest::Append(append) => append.entries.iter().map(entry_bytes).sum(),
             _ => 0,
         };
-        let lane = Lane { node: self.node, channel, limit, is_slow: self.is_slow };
-        let response = self
-            .group
-            .batcher
-            .call(&self.group.peers, lane, (self.envelope, call), bytes)
-            .await
-            .map_err(network_error)?;
+        let route = Route { node: self.node, channel, timeout, is_slow: self.is_slow };
+        let GroupNetwork { batcher, peers, .. } = &self.group;
+        let response = batcher.call(peers, route, (self.envelope, call), bytes).await.map_err(network_error)?;
         self.is_slow = response.is_empty();
         if self.is_slow {
             return Err(network_error("the response was not ready in time"));
@@ -317,7 +313,7 @@ impl ReplicaLink {
             self.send_chunk(transfer, next as u32, chunk, &mut schedule).await?;
             next += 1;
         }
-        match self.call(Channel::Snapshot, RaftRequest::SnapshotEnd { transfer, vote }, SNAPSHOT_INSTALL_LIMIT).await? {
+        match self.call(Channel::Snapshot, RaftRequest::SnapshotEnd { transfer, vote }, INSTALL_TIMEOUT).await? {
             RaftResponse::SnapshotInstalled(response) => Ok(response),
             other => Err(network_error(format!("unexpected response: {other:?}"))),
         }
@@ -380,14 +376,14 @@ impl ReplicaLink {
     async fn call_with_retries(&mut self, call: &RaftRequest) -> Result<RaftResponse, NetworkError<StoaTypes>> {
         let mut pause = CHUNK_PAUSE;
         for _ in 1..CHUNK_ATTEMPTS {
-            match self.call(Channel::Snapshot, call.clone(), transfer_limit(call)).await {
+            match self.call(Channel::Snapshot, call.clone(), transfer_timeout(call)).await {
                 Ok(response) => return Ok(response),
                 Err(error) => tracing::debug!(node = self.node.0, %error, "resending part of a snapshot"),
             }
             stoa_env::sleep(pause).await;
             pause = (pause * 2).min(CHUNK_PAUSE_MAX);
         }
-        self.call(Channel::Snapshot, call.clone(), transfer_limit(call)).await
+        self.call(Channel::Snapshot, call.clone(), transfer_timeout(call)).await
     }
 
     /// Records what the follower has acknowledged, and rejects a response that contradicts an earlier acknowledgement.
@@ -448,7 +444,7 @@ impl ReplicaLink {
             // Boxed to keep the futures of voters' links small.
             Box::pin(self.pace(schedule, bytes, bytes)).await;
         }
-        self.group.appended.observe_len(bytes);
+        self.group.append_bytes.observe_len(bytes);
         let last = rpc.entries.last().map(|entry| entry.log_id);
         let (term, before) = (rpc.vote.leader_id.term, rpc.prev_log_id);
         let sent = self.probe_and_send(rpc, heartbeat).await;
@@ -486,14 +482,14 @@ impl ReplicaLink {
     }
 }
 
-/// The timeout of a snapshot request: [`TRANSFER_CALL_LIMIT`] plus the time for its bytes at the slowest rate.
-fn transfer_limit(call: &RaftRequest) -> Duration {
+/// The timeout of a snapshot request: [`TRANSFER_CALL_TIMEOUT`] plus the time for its bytes at the slowest rate.
+fn transfer_timeout(call: &RaftRequest) -> Duration {
     let bytes = match call {
         RaftRequest::SnapshotChunk { chunk, .. } | RaftRequest::SnapshotSlice { slice: chunk, .. } => chunk.bytes.len(),
         RaftRequest::SnapshotBegin { meta, chunks, .. } => meta.len() + std::mem::size_of_val(&chunks[..]),
         _ => 0,
     };
-    TRANSFER_CALL_LIMIT + Duration::from_secs_f64(bytes as f64 / APPEND_RATE_MIN as f64)
+    TRANSFER_CALL_TIMEOUT + Duration::from_secs_f64(bytes as f64 / APPEND_RATE_MIN as f64)
 }
 
 fn entry_bytes(entry: &Entry) -> usize {
@@ -626,8 +622,8 @@ mod tests {
     #[test]
     fn a_small_append_has_about_a_heartbeat_and_a_large_one_the_time_of_its_bytes() {
         let heartbeat = Duration::from_millis(100);
-        assert!(append_limit(heartbeat, 1_000) < Duration::from_millis(102));
-        assert_eq!(append_limit(heartbeat, 2 << 20), Duration::from_millis(2_100));
-        assert!(append_limit(heartbeat, REPLICATION_BYTES_MAX).as_micros() < u128::from(DEADLINE_US_MAX));
+        assert!(append_timeout(heartbeat, 1_000) < Duration::from_millis(102));
+        assert_eq!(append_timeout(heartbeat, 2 << 20), Duration::from_millis(2_100));
+        assert!(append_timeout(heartbeat, REPLICATION_BYTES_MAX).as_micros() < u128::from(DEADLINE_US_MAX));
     }
 }

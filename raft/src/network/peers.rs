@@ -140,7 +140,7 @@ impl Peers {
     }
 
     /// Whether `node`, or for `None` any node of this cluster, responds at `addr`. Its certificate identifies it.
-    pub async fn is_at(&self, node: Option<NodeId>, addr: SocketAddr, limit: Duration) -> bool {
+    pub async fn is_at(&self, node: Option<NodeId>, addr: SocketAddr, timeout: Duration) -> bool {
         let header = FrameHeader {
             kind: Kind::Ping as u16,
             request_id: self.next_request.fetch_add(1, Ordering::Relaxed),
@@ -150,7 +150,7 @@ impl Peers {
         };
         let frame = encode_frame(&header, &[]);
         let to = Peer { addr, node: node.map(|node| node.0) };
-        let response = self.transport.call(to, Channel::Liveness, frame, limit).await;
+        let response = self.transport.call(to, Channel::Liveness, frame, timeout).await;
         response.is_ok_and(|response| decode_frame(&response).is_ok_and(|(header, _)| header.cluster == self.cluster))
     }
 
@@ -160,16 +160,16 @@ impl Peers {
         let _ends_with_its_sender = answered.changed().await;
     }
 
-    /// Sends `body` to a node and returns the body of its response. It waits for at most `limit`.
+    /// Sends `body` to a node and returns the body of its response. It waits for at most `timeout`.
     pub async fn call(
         &self,
         node: NodeId,
         channel: Channel,
         kind: impl Into<AnyKind>,
         body: &[u8],
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.send(node, channel, kind, body.into(), limit).await
+        self.send(node, channel, kind, body.into(), timeout).await
     }
 
     /// Like [`Self::call`], without copying the body.
@@ -179,7 +179,7 @@ impl Peers {
         channel: Channel,
         kind: impl Into<AnyKind>,
         body: FramedBody,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, CallError> {
         let kind: AnyKind = kind.into();
         let crosses_epochs = matches!(kind, AnyKind::Base(kind) if kind.crosses_epochs());
@@ -196,10 +196,10 @@ impl Peers {
             request_id,
             cluster: self.cluster,
             map_version: MapVersion::of_epoch(self.epochs.own()),
-            remaining_us: u64::try_from(limit.as_micros()).unwrap_or(u64::MAX).min(DEADLINE_US_MAX),
+            remaining_us: u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX).min(DEADLINE_US_MAX),
         };
         let frame = seal_frame(&header, body);
-        let response = self.transport.call(Peer { addr, node: Some(node.0) }, channel, frame, limit).await;
+        let response = self.transport.call(Peer { addr, node: Some(node.0) }, channel, frame, timeout).await;
         let response = response.inspect_err(|error| {
             // Other errors mean that the node was reached, so its address is right.
             if matches!(error, TransportError::NotSent { .. } | TransportError::Untrusted { .. }) {

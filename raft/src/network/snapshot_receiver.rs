@@ -53,7 +53,7 @@ struct Transfer {
     chunks: Vec<ChunkInfo>,
     /// The slices received of the next chunk.
     partial: Vec<u8>,
-    touched: BootTime,
+    used_at: BootTime,
 }
 
 /// The content of a `SnapshotBegin` request.
@@ -102,15 +102,15 @@ impl SnapshotReceiver {
             self.log.flush().await.map_err(|e| e.to_string())?;
             return Ok(RaftResponse::SnapshotInstalled(SnapshotResponse { vote: begin.vote }));
         }
-        let same = |t: &&mut Transfer| *t.writer.meta() == begin.meta && t.chunks == begin.chunks;
-        if let Some(transfer) = slot.as_mut().filter(same) {
-            (transfer.number, transfer.touched) = (begin.transfer, now);
+        let is_same_snapshot = |t: &&mut Transfer| *t.writer.meta() == begin.meta && t.chunks == begin.chunks;
+        if let Some(transfer) = slot.as_mut().filter(is_same_snapshot) {
+            (transfer.number, transfer.used_at) = (begin.transfer, now);
             return Ok(RaftResponse::SnapshotContinue { next: transfer.writer.chunks().len() as u32 });
         }
         drop_transfer(&mut slot).await?;
         let writer = self.snapshots.create(begin.meta).await.map_err(|e| e.to_string())?;
         *slot =
-            Some(Transfer { number: begin.transfer, writer, chunks: begin.chunks, partial: Vec::new(), touched: now });
+            Some(Transfer { number: begin.transfer, writer, chunks: begin.chunks, partial: Vec::new(), used_at: now });
         Ok(RaftResponse::SnapshotContinue { next: 0 })
     }
 
@@ -127,7 +127,7 @@ impl SnapshotReceiver {
         let mut slot = self.slot.lock().await;
         let incoming =
             slot.as_mut().filter(|i| i.number == transfer).ok_or("no such snapshot transfer is in progress")?;
-        incoming.touched = now;
+        incoming.used_at = now;
         let written = incoming.writer.chunks().len();
         if number as usize + 1 == written {
             return Ok(RaftResponse::SnapshotContinue { next: written as u32 });
@@ -183,7 +183,7 @@ impl SnapshotReceiver {
     /// Keeps a transfer from expiring while its sender waits for the rate limit.
     pub(crate) fn touch(&self, now: BootTime) {
         if let Ok(Some(transfer)) = self.slot.try_lock().as_deref_mut() {
-            transfer.touched = now;
+            transfer.used_at = now;
         }
     }
 
@@ -199,7 +199,7 @@ impl SnapshotReceiver {
 
     /// Discards a transfer that has been idle for too long, and superseded snapshots that have no readers.
     pub(crate) async fn discard_idle(&self, now: BootTime) {
-        self.discard(|_, touched| now.since(touched) > IDLE_MAX).await;
+        self.discard(|_, used_at| now.since(used_at) > IDLE_MAX).await;
     }
 
     /// Like [`Self::discard_idle`], but `is_stale` decides from the snapshot's metadata and the time of the last
@@ -207,7 +207,7 @@ impl SnapshotReceiver {
     pub(crate) async fn discard(&self, is_stale: impl Fn(&SnapshotMeta, BootTime) -> bool) {
         self.snapshots.try_remove_superseded().await;
         let Ok(mut slot) = self.slot.try_lock() else { return };
-        if slot.as_ref().is_some_and(|transfer| is_stale(transfer.writer.meta(), transfer.touched))
+        if slot.as_ref().is_some_and(|transfer| is_stale(transfer.writer.meta(), transfer.used_at))
             && let Err(why) = drop_transfer(&mut slot).await
         {
             tracing::warn!(why, "failed to remove a partially received snapshot");

@@ -40,17 +40,17 @@ impl Replica {
         // Use Raft's applied index, which advances after the apply result is recorded. The partition's own index
         // advances before that.
         let applied = self.metrics().last_applied.map_or(0, |id| id.index);
-        let mut stretch = LogRange { through: after, batches: Vec::new() };
-        while stretch.through.0 < applied && !scan.is_exhausted() {
-            let index = LogIndex(stretch.through.0 + 1);
+        let mut range = LogRange { through: after, batches: Vec::new() };
+        while range.through.0 < applied && !scan.is_exhausted() {
+            let index = LogIndex(range.through.0 + 1);
             match self.change_at(group, index, scan) {
-                Ok(batch) => stretch.batches.extend(batch),
-                Err(error) if stretch.through == after => return error,
+                Ok(batch) => range.batches.extend(batch),
+                Err(error) if range.through == after => return error,
                 Err(_) => break,
             }
-            stretch.through = index;
+            range.through = index;
         }
-        PartitionChanges::Found(stretch)
+        PartitionChanges::Found(range)
     }
 
     fn change_at(
@@ -60,8 +60,8 @@ impl Replica {
         scan: &mut ChangeScan,
     ) -> Result<Option<LoggedBatch>, PartitionChanges> {
         let (Some(entry), Ok(skipped)) = (self.log.entry(index.0), self.apply_results.skipped_mask(index)) else {
-            let gone = self.changes_begin();
-            return Err(if gone >= index { PartitionChanges::Gone(gone) } else { PartitionChanges::Unavailable });
+            let oldest = self.changes_begin();
+            return Err(if oldest >= index { PartitionChanges::Gone(oldest) } else { PartitionChanges::Unavailable });
         };
         scan.scanned_bytes += SCANNED_BYTES_MIN;
         let (EntryPayload::Normal(command), false) = (entry.payload, skipped == u64::MAX) else { return Ok(None) };
@@ -78,7 +78,7 @@ impl Replica {
         let writes = decoded.unpacked();
         let applied = writes.iter().enumerate().filter(|(position, _)| skipped >> position & 1 == 0);
         let batches =
-            Vec::from_iter(applied.flat_map(|(_, write)| write.batches()).filter(|of| of.group() == group.id));
+            Vec::from_iter(applied.flat_map(|(_, write)| write.batches()).filter(|batch| batch.group() == group.id));
         // A position cannot point into an entry, so the batches of a pack are delivered as one.
         let batch = if let [only] = batches[..] { Some(only.clone()) } else { RowBatch::concat(batches) };
         let Some((batch, stamp_us)) = batch.zip(writes.first().and_then(Command::write_stamp_us)) else {
@@ -89,7 +89,8 @@ impl Replica {
             return Err(PartitionChanges::Unavailable);
         }
         scan.found_bytes += batch.bytes().len();
-        let rows = batch.retain_features(|at| group.features.get(usize::from(at)).is_some_and(|of| !of.dropped));
+        let rows =
+            batch.retain_features(|at| group.features.get(usize::from(at)).is_some_and(|feature| !feature.dropped));
         Ok(Some(LoggedBatch { index, stamp_us, rows }))
     }
 
@@ -99,20 +100,20 @@ impl Replica {
         self.apply_results.known_after().max(LogIndex(size.last.saturating_sub(size.entries)))
     }
 
-    /// Waits until one of the replicas has applied an entry after its index or has stopped, for at most `limit`.
-    pub async fn wait_for_changes(replicas: &[(&Self, LogIndex)], limit: Duration) {
+    /// Waits until one of the replicas has applied an entry after its index or has stopped, for at most `timeout`.
+    pub async fn wait_for_changes(replicas: &[(&Self, LogIndex)], timeout: Duration) {
         let mut waits = FuturesUnordered::new();
         for (replica, after) in replicas {
             waits.push(replica.wait_applied_after(*after));
         }
-        let _timed_out = stoa_env::timeout(limit, waits.next()).await;
+        let _timed_out = stoa_env::timeout(timeout, waits.next()).await;
     }
 
     async fn wait_applied_after(&self, after: LogIndex) {
         let mut metrics = self.raft.metrics();
         loop {
-            let has = metrics.borrow_watched().last_applied.is_some_and(|id| id.index > after.0);
-            if has || metrics.changed().await.is_err() {
+            let is_applied = metrics.borrow_watched().last_applied.is_some_and(|id| id.index > after.0);
+            if is_applied || metrics.changed().await.is_err() {
                 return;
             }
         }

@@ -77,13 +77,13 @@ impl Replica {
             (index(metrics.snapshot), index(metrics.last_applied), index(metrics.purged))
         };
         self.apply_results.forget(LogIndex(purged.unwrap_or(0)));
-        let after = self.log.bytes_after(covered);
+        let bytes_after_snapshot = self.log.bytes_after(covered);
         let kept = covered.and_then(|covered| self.log.purge_limit(covered, ENTRIES_KEPT, limits.kept_max));
         let purgeable = match self.slowest_match_index(purged, limits.lagging_max) {
             Some(matched_index) => kept.min(matched_index),
             None => kept,
         };
-        let purgeable = self.apply_results.retained_after().map_or(purgeable, |held| purgeable.min(Some(held.0)));
+        let purgeable = self.apply_results.retained_after().map_or(purgeable, |after| purgeable.min(Some(after.0)));
         // Purge and snapshot in the same call if both are due: under load, the next snapshot may be due as soon as one
         // ends.
         if let Some(upto) = purgeable.filter(|upto| Some(*upto) > purged) {
@@ -93,7 +93,7 @@ impl Replica {
             }
             self.backoff.interrupt_one();
         }
-        if after > limits.after_max
+        if bytes_after_snapshot > limits.after_max
             && applied > covered
             && let Err(fatal) = self.context.run(self.raft.trigger().snapshot()).await
         {

@@ -48,7 +48,7 @@ impl ForcedMembership {
         snapshots: &SnapshotStore,
         newest: &mut Option<SnapshotHandle>,
     ) -> io::Result<()> {
-        let (term, covered) = (self.epoch * EPOCH_LENGTH, newest.as_ref().and_then(|of| of.meta.last_log_id));
+        let (term, covered) = (self.epoch * EPOCH_LENGTH, newest.as_ref().and_then(|handle| handle.meta.last_log_id));
         let bounds = log.bounds(covered);
         let last = bounds.last.max(covered);
         if last.is_some_and(|last| last.leader_id.term >= term) {
@@ -104,9 +104,9 @@ impl Replica {
     /// For a metadata replica: the state after all entries of its log, committed or not. Returns `committed`, a state
     /// known from elsewhere, if the log does not lead through it.
     pub async fn replay_metadata(&self, committed: &ClusterMetadata) -> ClusterMetadata {
-        let applied = self.with_machine(|of| {
-            let machine: &dyn std::any::Any = of.machine();
-            (machine.downcast_ref().map(|root: &MetadataMachine| MetadataMachine::of(root.state())), of.next_index())
+        let applied = self.with_machine(|adapter| {
+            let machine: &dyn std::any::Any = adapter.machine();
+            (machine.downcast_ref().map(MetadataMachine::state).map(MetadataMachine::of), adapter.next_index())
         });
         let Ok((Some(machine), next)) = applied.await else { return committed.clone() };
         replay(machine, self.commands_from(LogIndex(next)), committed)

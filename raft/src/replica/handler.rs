@@ -57,9 +57,9 @@ impl Replica {
             }
             RaftRequest::PreVote(request) => {
                 let request = request.into_openraft(self.metrics().vote);
-                let theirs = request.last_log_id;
+                let candidate = request.last_log_id;
                 let response: VoteResponse<StoaTypes> = self.raft.pre_vote(request).await.map_err(|e| e.to_string())?;
-                self.campaign_if_ahead(theirs, response.last_log_id).await;
+                self.campaign_if_ahead(candidate, response.last_log_id).await;
                 RaftResponse::Vote(response)
             }
             RaftRequest::Transfer(_) if is_delayed => {

@@ -84,11 +84,11 @@ impl Replica {
         self.leader().filter(|_| self.is_leader() || !self.with_quiescence(|state, now| state.is_leader_overdue(now)))
     }
 
-    /// Waits for at most `limit` until there is a [`live_leader`](Self::live_leader) or a new leader.
-    pub async fn wait_for_leader(&self, limit: Duration) {
-        let known = self.leader();
-        self.wait_until(limit, || {
-            self.leader().is_some_and(|leader| Some(leader) != known) || self.live_leader().is_some()
+    /// Waits for at most `timeout` until there is a [`live_leader`](Self::live_leader) or a new leader.
+    pub async fn wait_for_leader(&self, timeout: Duration) {
+        let previous = self.leader();
+        self.wait_until(timeout, || {
+            self.leader().is_some_and(|leader| Some(leader) != previous) || self.live_leader().is_some()
         })
         .await;
     }
@@ -111,8 +111,8 @@ impl Replica {
 
     /// Call after a pre-vote request, with the last entries of both logs. A candidate with the shorter log cannot win,
     /// so this replica campaigns instead of making the group wait for its timer.
-    pub(crate) async fn campaign_if_ahead(&self, theirs: Option<LogId>, ours: Option<LogId>) {
-        if theirs < ours && self.with_quiescence(|state, now| state.may_campaign_instead(now)) && !self.is_leader() {
+    pub(crate) async fn campaign_if_ahead(&self, candidate: Option<LogId>, own: Option<LogId>) {
+        if candidate < own && self.with_quiescence(|state, now| state.may_campaign_instead(now)) && !self.is_leader() {
             self.campaign().await;
         }
     }
@@ -154,12 +154,12 @@ impl Replica {
         Some(metrics.last_log_index?.saturating_sub(matched.index))
     }
 
-    /// Waits for at most `limit` until `condition` holds, checking whenever Raft's metrics change. Returns whether it
+    /// Waits for at most `timeout` until `condition` holds, checking whenever Raft's metrics change. Returns whether it
     /// holds.
-    pub(crate) async fn wait_until(&self, limit: Duration, condition: impl Fn() -> bool) -> bool {
+    pub(crate) async fn wait_until(&self, timeout: Duration, condition: impl Fn() -> bool) -> bool {
         let mut metrics = self.raft.metrics();
         let wait = async { while !condition() && metrics.changed().await.is_ok() {} };
-        let _elapsed = stoa_env::timeout(limit, wait).await;
+        let _elapsed = stoa_env::timeout(timeout, wait).await;
         condition()
     }
 }

@@ -153,14 +153,14 @@ pub(crate) async fn read_marker_file(
         let (body, crc) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
         let mut input = Reader::new(body);
         let magic = input.take(8, "magic").ok()?;
-        let of = PartitionId::get(&mut input).ok()?;
+        let stored_partition = PartitionId::get(&mut input).ok()?;
         let marker = match magic {
             magic if magic == MAGIC => ReplicaMarker::get(&mut input).ok()?,
             magic if magic == MAGIC_V1 => ReplicaMarker::Active(ReplicaId::get(&mut input).ok()?),
             _ => return None,
         };
         input.finish().ok()?;
-        (of == partition && crc32fast::hash(body).to_le_bytes() == crc).then_some(marker)
+        (stored_partition == partition && crc32fast::hash(body).to_le_bytes() == crc).then_some(marker)
     };
     let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("the file {} is damaged", path.display()));
     parse().map(Some).ok_or_else(damaged)

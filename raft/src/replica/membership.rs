@@ -66,9 +66,9 @@ enum Step {
 
 impl Step {
     /// Restricts the step for a leader that is no longer a voter.
-    fn for_leader(self, votes: bool) -> Self {
+    fn for_leader(self, is_voter: bool) -> Self {
         match self {
-            Self::AddLearner | Self::SetVoters(_) if !votes => Self::Wait,
+            Self::AddLearner | Self::SetVoters(_) if !is_voter => Self::Wait,
             step => step,
         }
     }
@@ -100,16 +100,16 @@ fn next_step(membership: &Membership, at: u64, matched: Option<u64>, last: u64, 
     }
 }
 
-/// Finds a voter other than `removed` whose match index is below `end`, and returns it with that index.
+/// Finds a voter other than `removed` whose match index is below `required`, and returns it with that index.
 fn lagging_voter(
     membership: &Membership,
     matched: &BTreeMap<u64, Option<LogId>>,
-    end: Option<u64>,
+    required: Option<u64>,
     removed: u64,
 ) -> Option<(u64, Option<u64>)> {
     let mut others = membership.voter_ids().filter(|id| *id != removed);
-    let has = |id: u64| matched.get(&id).and_then(|at| at.as_ref()).map(|at| at.index);
-    others.find(|id| has(*id) < end).map(|id| (id, has(id)))
+    let index = |id: u64| matched.get(&id).and_then(|at| at.as_ref()).map(|at| at.index);
+    others.find(|id| index(*id) < required).map(|id| (id, index(id)))
 }
 
 impl Replica {
@@ -118,12 +118,13 @@ impl Replica {
         let metrics = self.metrics();
         let stored = &metrics.membership_config;
         let membership = stored.membership();
-        let of = |id: u64| Some((ReplicaId(id), membership.get_node(&id)?.node()));
+        let member = |id: u64| Some((ReplicaId(id), membership.get_node(&id)?.node()));
+        let members = |ids: &BTreeSet<u64>| ids.iter().copied().filter_map(member).collect();
         Members {
             at: LogIndex(stored.log_id().as_ref().map_or(0, |id| id.index)),
             committed: stored.log_id() == metrics.committed_membership_config.log_id(),
-            voters: membership.get_joint_config().iter().map(|c| c.iter().filter_map(|id| of(*id)).collect()).collect(),
-            learners: membership.non_write_voter_ids().filter_map(of).collect(),
+            voters: membership.get_joint_config().iter().map(members).collect(),
+            learners: membership.non_write_voter_ids().filter_map(member).collect(),
         }
     }
 
@@ -135,7 +136,7 @@ impl Replica {
 
     /// Performs the next step of a move, if this replica is the leader and a step is possible. The caller must report
     /// the returned step to the metadata group.
-    pub async fn drive_move(&self, moved: &MoveInfo, limit: Duration) -> Result<Option<MoveStep>, ErrorBody> {
+    pub async fn drive_move(&self, moved: &MoveInfo, timeout: Duration) -> Result<Option<MoveStep>, ErrorBody> {
         let Some((at, step)) = self.derive_step(moved) else { return Ok(None) };
         match step {
             Step::Wait => Ok(None),
@@ -143,10 +144,10 @@ impl Replica {
             Step::AddLearner => {
                 let member = Member { node: moved.to.node.0 };
                 let add = ChangeMembers::AddNodes(BTreeMap::from([(moved.to.id.0, member)]));
-                self.change_members(add, at, limit).await.map(|()| None)
+                self.change_members(add, at, timeout).await.map(|()| None)
             }
             Step::SetVoters(voters) => {
-                self.change_members(ChangeMembers::ReplaceAllVoters(voters), at, limit).await.map(|()| None)
+                self.change_members(ChangeMembers::ReplaceAllVoters(voters), at, timeout).await.map(|()| None)
             }
         }
     }
@@ -157,18 +158,18 @@ impl Replica {
     }
 
     /// Removes a learner. Does nothing if `learner` is not one.
-    pub async fn remove_learner(&self, learner: ReplicaId, limit: Duration) -> Result<(), ErrorBody> {
+    pub async fn remove_learner(&self, learner: ReplicaId, timeout: Duration) -> Result<(), ErrorBody> {
         let at = {
             let metrics = self.metrics();
             let stored = &metrics.membership_config;
             let is_learner = stored.membership().non_write_voter_ids().any(|id| id == learner.0);
-            let votes = stored.membership().voter_ids().any(|id| id == self.id().0);
-            if !is_learner || !votes || stored.log_id() != metrics.committed_membership_config.log_id() {
+            let is_voter = stored.membership().voter_ids().any(|id| id == self.id().0);
+            if !is_learner || !is_voter || stored.log_id() != metrics.committed_membership_config.log_id() {
                 return Ok(());
             }
             *stored.log_id()
         };
-        self.change_members(ChangeMembers::RemoveNodes(BTreeSet::from([learner.0])), at, limit).await
+        self.change_members(ChangeMembers::RemoveNodes(BTreeSet::from([learner.0])), at, timeout).await
     }
 
     /// Checks that every voter except `replica`, which has stopped, has the leader's whole log. Then every write that
@@ -177,26 +178,26 @@ impl Replica {
     /// # Errors
     /// If this replica is not the leader, no quorum confirms its leadership, or a voter lacks entries. The caller may
     /// retry.
-    pub async fn check_removable(&self, replica: ReplicaId, limit: Duration) -> Result<(), ErrorBody> {
+    pub async fn check_removable(&self, replica: ReplicaId, timeout: Duration) -> Result<(), ErrorBody> {
         // After this, the log contains everything that earlier leaders acknowledged.
-        let committed = self.read_index(limit).await?;
+        let committed = self.read_index(timeout).await?;
         // A replica that has already stopped cannot help to commit any later entry.
-        let end = self.metrics().last_log_index.max(Some(committed.0));
-        let until = self.context.clock.boot().plus(limit);
+        let required = self.metrics().last_log_index.max(Some(committed.0));
+        let until = self.context.clock.boot().plus(timeout);
         loop {
-            let lacks = {
+            let lagging = {
                 let metrics = self.metrics();
                 let leads = metrics.current_leader == Some(self.id().0);
                 let Some(matched) = metrics.replication.as_ref().filter(|_| leads) else {
                     return Err(super::not_leader(self.partition, None));
                 };
-                lagging_voter(metrics.membership_config.membership(), matched, end, replica.0)
+                lagging_voter(metrics.membership_config.membership(), matched, required, replica.0)
             };
-            let Some((id, has)) = lacks else { return Ok(()) };
+            let Some((id, index)) = lagging else { return Ok(()) };
             if self.context.clock.boot() >= until {
                 let message = format!(
-                    "partition {}: replica {id} has only replicated the log up to {has:?} of {end:?}, so replica \
-                     {replica} is still needed",
+                    "partition {}: replica {id} has only replicated the log up to {index:?} of {required:?}, so \
+                     replica {replica} is still needed",
                     self.partition()
                 );
                 return Err(ErrorBody::new(ErrorCode::Conflict, message));
@@ -215,8 +216,8 @@ impl Replica {
         }
         let matched = metrics.replication.as_ref().and_then(|all| all.get(&moved.to.id.0)).and_then(|id| *id);
         let (at, last) = (stored.log_id().as_ref()?.index, metrics.last_log_index?);
-        let votes = stored.membership().voter_ids().any(|id| id == self.id().0);
-        let step = next_step(stored.membership(), at, matched.map(|id| id.index), last, moved).for_leader(votes);
+        let is_voter = stored.membership().voter_ids().any(|id| id == self.id().0);
+        let step = next_step(stored.membership(), at, matched.map(|id| id.index), last, moved).for_leader(is_voter);
         Some((*stored.log_id(), step))
     }
 
@@ -224,15 +225,15 @@ impl Replica {
         &self,
         change: ChangeMembers<u64, Member>,
         at: Option<LogId>,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<(), ErrorBody> {
         self.check_running()?;
-        let (limit, _) = self.prepare_proposal(limit).await?;
+        let (timeout, _) = self.prepare_proposal(timeout).await?;
         let derived_from = Precondition::LastMembershipLogId { last_membership_log_id: at };
         tracing::info!(partition = self.partition().0, %change, "changing Raft group membership");
         let changed = self.context.run(self.raft.change_membership_if(change, false, [derived_from]));
         let partition = self.partition();
-        match stoa_env::timeout(limit, changed).await {
+        match stoa_env::timeout(timeout, changed).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
                 Err(super::not_leader(partition, None))
@@ -242,7 +243,8 @@ impl Replica {
             }
             Ok(Err(RaftError::Fatal(fatal))) => Err(self.halt(fatal.to_string())),
             Err(_elapsed) => {
-                let message = format!("partition {partition}: the membership change did not complete within {limit:?}");
+                let message =
+                    format!("partition {partition}: the membership change did not complete within {timeout:?}");
                 Err(ErrorBody::new(ErrorCode::NoQuorum, message))
             }
         }
@@ -269,15 +271,15 @@ mod tests {
 
     #[test]
     fn a_voter_is_removable_once_all_others_of_both_halves_have_the_whole_log() {
-        let lacks = |configs: &[&[u64]], has: &[(u64, u64)]| {
+        let lagging = |configs: &[&[u64]], index: &[(u64, u64)]| {
             let at = |index| crate::log::types::log_id(1, index);
-            let matched = has.iter().map(|(voter, index)| (*voter, Some(at(*index)))).collect();
+            let matched = index.iter().map(|(voter, index)| (*voter, Some(at(*index)))).collect();
             lagging_voter(&membership(configs, &[]), &matched, Some(9), 3)
         };
-        assert_eq!(lacks(&[&[1, 2, 3]], &[(1, 9), (2, 9), (3, 4)]), None);
-        assert_eq!(lacks(&[&[1, 2, 3]], &[(1, 9), (2, 8), (3, 9)]), Some((2, Some(8))));
-        assert_eq!(lacks(&[&[1, 2, 3]], &[(2, 9)]), Some((1, None)), "also the leader's own has to be durable");
-        assert_eq!(lacks(&[&[1, 2, 3], &[1, 2, 7]], &[(1, 9), (2, 9)]), Some((7, None)));
+        assert_eq!(lagging(&[&[1, 2, 3]], &[(1, 9), (2, 9), (3, 4)]), None);
+        assert_eq!(lagging(&[&[1, 2, 3]], &[(1, 9), (2, 8), (3, 9)]), Some((2, Some(8))));
+        assert_eq!(lagging(&[&[1, 2, 3]], &[(2, 9)]), Some((1, None)), "also the leader's own has to be durable");
+        assert_eq!(lagging(&[&[1, 2, 3], &[1, 2, 7]], &[(1, 9), (2, 9)]), Some((7, None)));
     }
 
     #[test]

@@ -48,7 +48,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, NodeId, PartitionId, ReplicaId};
 
 use tokio::sync::Notify;
 
-use crate::log::group_log::{GroupLog, LogSize, forgets_leases};
+use crate::log::group_log::{GroupLog, LogSize, ignores_voting_delay};
 use crate::log::types::{Member, StoaTypes};
 use crate::machine::Machine;
 use crate::machine::adapter::{BuildStatus, StateMachine};
@@ -179,7 +179,7 @@ impl Replica {
         let config = env.timing.openraft_config(partition).validate().map_err(std::io::Error::other)?;
         let now = env.context.clock.boot();
         let voting_delay =
-            if is_pristine || forgets_leases() { Duration::ZERO } else { env.timing.silence_after_start() };
+            if is_pristine || ignores_voting_delay() { Duration::ZERO } else { env.timing.silence_after_start() };
         let raft = env
             .context
             .run(with_timing(
@@ -221,10 +221,10 @@ impl Replica {
         let (queue, raft, context) = (replica.proposals.clone(), replica.raft.clone(), env.context.clone());
         let proposer = Proposer { partition, queue, raft, wal: env.wal.clone(), timing: env.timing };
         replica.tasks.spawn("propose", async move { context.run(proposer.run()).await });
-        replica.tasks.spawn("campaign after silence", enable_elections_after_delay(Arc::downgrade(&replica)));
+        replica.tasks.spawn("end the voting delay", enable_elections_after_delay(Arc::downgrade(&replica)));
         replica.tasks.spawn("watch for a halt", watch_for_halt(Arc::downgrade(&replica)));
         replica.tasks.spawn(
-            "thaw the machine",
+            "hydrate the state machine",
             hydrate(Arc::downgrade(&replica), restored, env.hydration_permits.clone(), is_pristine),
         );
         Ok(replica)

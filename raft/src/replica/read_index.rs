@@ -15,8 +15,8 @@ use crate::runtime::NodeInstant;
 impl Replica {
     /// ReadIndex: returns a commit index that a quorum has confirmed after this call began. It fails on any replica but
     /// the leader.
-    pub async fn read_index(&self, limit: Duration) -> Result<LogIndex, ErrorBody> {
-        self.confirm_leadership(ConfirmBy::ReadIndex, limit).await
+    pub async fn read_index(&self, timeout: Duration) -> Result<LogIndex, ErrorBody> {
+        self.confirm_leadership(ConfirmBy::ReadIndex, timeout).await
     }
 
     /// Returns a commit index that covers every write acknowledged before this call. The leader first confirms, for
@@ -24,7 +24,7 @@ impl Replica {
     ///
     /// A new leader returns at least the index of the first entry of its term. Until that entry commits, it does not
     /// know which entries its predecessor committed.
-    pub async fn confirm_leadership(&self, by: ConfirmBy, limit: Duration) -> Result<LogIndex, ErrorBody> {
+    pub async fn confirm_leadership(&self, by: ConfirmBy, timeout: Duration) -> Result<LogIndex, ErrorBody> {
         self.check_running()?;
         self.check_not_replaced()?;
         if planted!(StrongReadWithoutQuorum) && self.is_leader() {
@@ -48,16 +48,16 @@ impl Replica {
             ConfirmBy::Lease => self.timing.lease_read_age_max(),
         };
         // If the last acknowledgement is too old, Raft sends a heartbeat or waits for the next one, for no longer than
-        // `limit`.
+        // `timeout`.
         let (_waiter, may_quiesce) = self.await_heartbeat();
         let sends_heartbeat = by != ConfirmBy::Heartbeat || may_quiesce;
         // Staleness refreshes confirm by heartbeat, and must not keep a group awake.
         if by != ConfirmBy::Heartbeat {
             self.keep_awake();
         }
-        let option = LinearizerOption::new(Some(age_max), sends_heartbeat).with_wait_timeout(limit);
+        let option = LinearizerOption::new(Some(age_max), sends_heartbeat).with_wait_timeout(timeout);
         let confirmation = self.context.run(self.raft.get_read_linearizer(option));
-        match stoa_env::timeout(limit, confirmation).await {
+        match stoa_env::timeout(timeout, confirmation).await {
             // A transfer's target does not wait for the lease. Checking after the confirmation is safe: an earlier
             // transfer is seen here, and a later one cannot have elected a leader before the confirmation.
             Ok(Ok(_)) if by == ConfirmBy::Lease && self.is_transferring_leadership(self.metrics().current_term) => {
@@ -71,7 +71,8 @@ impl Replica {
             Ok(Err(RaftError::Fatal(fatal))) => Err(self.halt(fatal.to_string())),
             Ok(Err(error)) => Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string())),
             Err(_elapsed) => {
-                let message = format!("partition {}: no quorum confirmed the leader within {limit:?}", self.partition);
+                let message =
+                    format!("partition {}: no quorum confirmed the leader within {timeout:?}", self.partition);
                 Err(ErrorBody::new(ErrorCode::NoQuorum, message))
             }
         }
@@ -87,11 +88,11 @@ impl Replica {
     }
 
     /// Waits until this replica has applied `index`.
-    pub async fn wait_applied(&self, index: LogIndex, limit: Duration) -> Result<(), ErrorBody> {
-        let wait = self.raft.wait(Some(limit));
+    pub async fn wait_applied(&self, index: LogIndex, timeout: Duration) -> Result<(), ErrorBody> {
+        let wait = self.raft.wait(Some(timeout));
         let waited = wait.applied_index_at_least(Some(index.0), "catching up");
         self.context.run(waited).await.map(drop).map_err(|_| {
-            let message = format!("partition {}: index {index} was not applied within {limit:?}", self.partition);
+            let message = format!("partition {}: index {index} was not applied within {timeout:?}", self.partition);
             ErrorBody::new(ErrorCode::NotCaughtUp, message)
         })
     }

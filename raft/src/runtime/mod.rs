@@ -65,7 +65,7 @@ pub(crate) fn with_timing<F: Future>(
     replica: stoa_protocol::ReplicaId,
     start: F,
 ) -> impl Future<Output = F::Output> {
-    let (period, slack) = (timing.heartbeat * 27 / 50, timing.crowd_slack());
+    let (period, slack) = (timing.heartbeat * 27 / 50, timing.overload_timeout_extension());
     TIMER_GRID.scope(TimerGrid { period, phase: period / 3 * (replica.0 % 3) as u32, slack }, start)
 }
 

@@ -9,7 +9,7 @@ use stoa_env::planted;
 const HEARTBEAT_SKIP_MAX: Duration = Duration::from_millis(50);
 
 /// The snapshot timeout that openraft is given. The effective timeouts are those of `network::link`.
-const SNAPSHOT_CHUNK_LIMIT: Duration = Duration::from_secs(10);
+const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timing of all Raft groups on a node. All nodes should use the same values. Only lease reads depend on that for
 /// safety.
@@ -60,13 +60,13 @@ impl RaftTiming {
     }
 
     /// How long a group must be idle before it becomes quiescent. Waking it costs the next write one round trip.
-    pub fn rest_after(&self) -> Duration {
+    pub fn quiesce_after(&self) -> Duration {
         self.heartbeat * 10
     }
 
     /// The extra timeout for requests while a node has many active groups. A heartbeat that is acknowledged this late
     /// still grants the remainder of its lease.
-    pub fn crowd_slack(&self) -> Duration {
+    pub fn overload_timeout_extension(&self) -> Duration {
         self.lease() / 2
     }
 
@@ -141,7 +141,7 @@ impl RaftTiming {
             heartbeat_min_interval: Some((self.heartbeat / 2).min(HEARTBEAT_SKIP_MAX).as_millis() as u64),
             election_timeout_min: self.election_min.as_millis() as u64,
             election_timeout_max: self.election_max.as_millis() as u64,
-            install_snapshot_timeout: SNAPSHOT_CHUNK_LIMIT.as_millis() as u64,
+            install_snapshot_timeout: SNAPSHOT_CHUNK_TIMEOUT.as_millis() as u64,
             max_payload_entries: 256,
             // `Replica::compact_log` triggers snapshots by the bytes of the log. Entries vary too much in size to count
             // them.

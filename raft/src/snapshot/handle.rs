@@ -75,7 +75,7 @@ impl SnapshotHandle {
     /// Maps all of the state machine's chunks without reading or verifying them. Chunks that span several files, and
     /// those beyond [`MAPPED_MAX`], are read and verified instead. All stay readable after the snapshot is removed.
     pub async fn map_all(&self) -> io::Result<Vec<SnapshotChunk>> {
-        let one = |files: Range<usize>| async move {
+        let load = |files: Range<usize>| async move {
             let permit = if files.len() == 1 { MapPermit::take() } else { None };
             let file = chunk_path(&self.dir, files.start);
             let source = match permit {
@@ -84,7 +84,7 @@ impl SnapshotHandle {
             };
             Ok(SnapshotChunk { source, file })
         };
-        futures_util::stream::iter(self.files()?).map(one).buffered(MAP_CONCURRENCY).try_collect().await
+        futures_util::stream::iter(self.files()?).map(load).buffered(MAP_CONCURRENCY).try_collect().await
     }
 
     /// Reads and verifies the state machine's first and last chunk. Returns `None` if there are no chunks.
@@ -103,14 +103,14 @@ impl SnapshotHandle {
 
     /// The range of file numbers for each of the state machine's chunks.
     pub fn files(&self) -> io::Result<Vec<Range<usize>>> {
-        let (mut files, mut begins) = (Vec::new(), 0);
+        let (mut files, mut start) = (Vec::new(), 0);
         for (number, info) in self.chunks.iter().enumerate() {
             if !info.continued {
-                files.push(begins..number + 1);
-                begins = number + 1;
+                files.push(start..number + 1);
+                start = number + 1;
             }
         }
-        match begins == self.chunks.len() {
+        match start == self.chunks.len() {
             true => Ok(files),
             false => Err(io::Error::new(io::ErrorKind::InvalidData, "the last chunk of the snapshot is not a trailer")),
         }

@@ -52,10 +52,8 @@ pub(super) async fn read(
     let path = dir.join("manifest");
     let bytes = disk.read(&path, MANIFEST_BYTES_MAX).await?;
     let bad = |why: &dyn std::fmt::Display| {
-        io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("the snapshot manifest {} is damaged: {why}", path.display()),
-        )
+        let message = format!("the snapshot manifest {} is damaged: {why}", path.display());
+        io::Error::new(io::ErrorKind::InvalidData, message)
     };
     let split = bytes.len().checked_sub(4).ok_or_else(|| bad(&"it is too short"))?;
     let (body, crc) = bytes.split_at(split);
@@ -64,7 +62,7 @@ pub(super) async fn read(
     }
     let parse = || {
         let mut input = Reader::new(body);
-        let magic_fits = input.take(8, "magic")? == MAGIC;
+        let has_magic = input.take(8, "magic")? == MAGIC;
         let stored_partition = PartitionId::get(&mut input)?;
         let meta = decode_snapshot_meta(&Vec::<u8>::get(&mut input)?)?;
         let count = input.count(8, "chunks")?;
@@ -75,10 +73,10 @@ pub(super) async fn read(
             chunks.push(ChunkInfo { bytes, crc, continued });
         }
         input.finish()?;
-        Ok::<_, stoa_protocol::DecodeError>((magic_fits && stored_partition == partition, meta, chunks))
+        Ok::<_, stoa_protocol::DecodeError>((has_magic && stored_partition == partition, meta, chunks))
     };
-    let (ours, meta, chunks) = parse().map_err(|e| bad(&e))?;
-    if !ours {
+    let (is_for_partition, meta, chunks) = parse().map_err(|e| bad(&e))?;
+    if !is_for_partition {
         return Err(bad(&format!("it does not belong to partition {partition}")));
     }
     Ok((meta, chunks))
@@ -97,8 +95,8 @@ pub(super) async fn write(
     put_bytes(&encode_snapshot_meta(meta), &mut out);
     (chunks.len() as u32).put(&mut out);
     for chunk in chunks {
-        let mark = if chunk.continued { CONTINUED } else { 0 };
-        (chunk.bytes | mark).put(&mut out);
+        let flag = if chunk.continued { CONTINUED } else { 0 };
+        (chunk.bytes | flag).put(&mut out);
         chunk.crc.put(&mut out);
     }
     crc32fast::hash(&out).put(&mut out);

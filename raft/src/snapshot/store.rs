@@ -107,9 +107,9 @@ impl SnapshotStore {
         }
         complete.sort_by_key(|handle| log_order(handle.meta.last_log_id.as_ref()));
         let newest = complete.pop();
-        let reached = newest.as_ref().and_then(|handle| handle.meta.last_log_id).map(|id| id.index);
+        let newest_index = newest.as_ref().and_then(|handle| handle.meta.last_log_id).map(|id| id.index);
         for (index, path, error) in damaged {
-            if reached.is_none_or(|reached| index > reached) {
+            if newest_index.is_none_or(|newest_index| index > newest_index) {
                 return Err(error);
             }
             store.retire(&mut path.clone()).await?;

@@ -52,29 +52,29 @@ impl SnapshotWriter {
 
     /// Adds files of another snapshot in this store as hard links, or as copies if linking fails. A sample of the files
     /// is verified first, so that bit rot is found and repaired from memory before a restart needs the file.
-    pub async fn reuse(&mut self, of: &SnapshotHandle, files: Range<usize>) -> io::Result<()> {
+    pub async fn reuse(&mut self, base: &SnapshotHandle, files: Range<usize>) -> io::Result<()> {
         if self.chunks.len() + files.len() > CHUNKS_MAX {
             return Err(io::Error::other(format!("the snapshot exceeds the limit of {CHUNKS_MAX} chunk files")));
         }
-        self.damaged = of.damaged.clone();
+        self.damaged = base.damaged.clone();
         // Sample by checksum, so that a file keeps its schedule when its position changes or the snapshot grows.
-        let every = REUSE_VERIFY_PERIOD.max(of.bytes() / REUSE_VERIFY_BYTES).next_power_of_two();
+        let period = REUSE_VERIFY_PERIOD.max(base.bytes() / REUSE_VERIFY_BYTES).next_power_of_two();
         let is_sampled =
-            |number: &usize| u64::from(of.chunks[*number].crc).wrapping_add(self.number).is_multiple_of(every);
+            |number: &usize| u64::from(base.chunks[*number].crc).wrapping_add(self.number).is_multiple_of(period);
         for number in files.clone().filter(is_sampled) {
-            of.read_chunk(number).await?;
+            base.read_chunk(number).await?;
         }
         for first in files.clone().step_by(LINK_CONCURRENCY) {
-            let some = first..files.end.min(first + LINK_CONCURRENCY);
-            let links = some.clone().zip(self.chunks.len()..).map(|(from, to)| {
-                let (disk, from, to) = (&self.store.disk, chunk_path(&of.dir, from), chunk_path(&self.dir, to));
+            let batch = first..files.end.min(first + LINK_CONCURRENCY);
+            let links = batch.clone().zip(self.chunks.len()..).map(|(from, to)| {
+                let (disk, from, to) = (&self.store.disk, chunk_path(&base.dir, from), chunk_path(&self.dir, to));
                 async move { disk.link(&from, &to).await }
             });
-            for (number, linked) in some.zip(join_all(links).await) {
+            for (number, linked) in batch.zip(join_all(links).await) {
                 match linked {
-                    Ok(()) => self.chunks.push(of.chunks[number]),
+                    Ok(()) => self.chunks.push(base.chunks[number]),
                     Err(_cannot_link) => {
-                        self.write_file(of.read_chunk(number).await?, of.chunks[number].continued).await?;
+                        self.write_file(base.read_chunk(number).await?, base.chunks[number].continued).await?;
                     }
                 }
             }

@@ -141,7 +141,7 @@ impl Wal {
             let writer = Writer::start(disk, dir, identity, options, clock, queue.clone(), loaded).await?;
             stoa_env::spawn("wal writer", writer.run());
             let bounds = Bounds::default();
-            let memory = bounds.node_gauge("log: bytes of entries in memory", Limits::of(queue.options()).live);
+            let memory = bounds.node_gauge("log: bytes of entries in memory", Limits::of(&queue.options).live);
             Ok((Wal { handle: Arc::new(Handle { queue, found, bounds, memory }) }, recovered))
         })
     }
@@ -180,7 +180,7 @@ impl Wal {
         done: impl FnOnce(Result<(), WalError>) + Send + 'static,
     ) -> Result<(), WalError> {
         for (_, payload) in &entries {
-            limit("an entry", payload.bytes(), PAYLOAD_BYTES_MAX)?;
+            check_size("an entry", payload.bytes(), PAYLOAD_BYTES_MAX)?;
         }
         self.handle.queue.put(group, Request::Append(entries), Completion::new(done))
     }
@@ -195,7 +195,7 @@ impl Wal {
     /// # Errors
     /// Class `Stop` or `Reject`.
     pub async fn save_vote(&self, group: u64, vote: Bytes) -> Result<(), WalError> {
-        limit("a vote", vote.len(), SMALL_BYTES_MAX)?;
+        check_size("a vote", vote.len(), SMALL_BYTES_MAX)?;
         self.request(group, Request::Vote(vote)).await
     }
 
@@ -204,7 +204,7 @@ impl Wal {
     /// # Errors
     /// Class `Stop` or `Reject`.
     pub fn save_committed(&self, group: u64, committed: Bytes) -> Result<(), WalError> {
-        limit("a commit position", committed.len(), SMALL_BYTES_MAX)?;
+        check_size("a commit position", committed.len(), SMALL_BYTES_MAX)?;
         self.handle.queue.put(group, Request::Committed(committed), Completion::new(|_| {}))
     }
 
@@ -222,7 +222,7 @@ impl Wal {
     /// # Errors
     /// Class `Stop` or `Reject`.
     pub async fn purge(&self, group: u64, upto: u64, log_id: Bytes) -> Result<(), WalError> {
-        limit("a log ID", log_id.len(), SMALL_BYTES_MAX)?;
+        check_size("a log ID", log_id.len(), SMALL_BYTES_MAX)?;
         self.request(group, Request::Purge(upto, log_id)).await
     }
 
@@ -281,7 +281,7 @@ impl Wal {
 
     /// The log's limits, each with its high-water mark since the log was opened.
     pub fn bounded(&self) -> Vec<BoundStats> {
-        let (limits, stats) = (Limits::of(self.handle.queue.options()), self.stats());
+        let (limits, stats) = (Limits::of(&self.handle.queue.options), self.stats());
         let mut table = self.handle.bounds.table();
         table.extend([
             BoundStats { name: "log: bytes admitted", bound: limits.admitted, high: stats.admitted_bytes_worst },
@@ -324,7 +324,7 @@ impl Wal {
     }
 }
 
-fn limit(what: &'static str, bytes: usize, limit: usize) -> Result<(), WalError> {
+fn check_size(what: &'static str, bytes: usize, limit: usize) -> Result<(), WalError> {
     if bytes <= limit {
         return Ok(());
     }

@@ -95,7 +95,7 @@ pub(super) struct Op {
 
 /// The state that the callers and the writer share.
 pub(super) struct Queue {
-    options: WalOptions,
+    pub(super) options: WalOptions,
     state: Mutex<State>,
     wake: Notify,
     /// Wakes the tasks that wait for the log to end.
@@ -274,10 +274,6 @@ impl Queue {
 
     pub(super) fn groups_with_entries(&self) -> Vec<u64> {
         self.lock().next.iter().filter(|(_, next)| next.is_some()).map(|(group, _)| *group).collect()
-    }
-
-    pub(super) fn options(&self) -> &WalOptions {
-        &self.options
     }
 
     pub(super) fn is_ended(&self) -> bool {

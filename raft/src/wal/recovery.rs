@@ -155,7 +155,7 @@ impl Walk {
         let valid = match &next.header {
             Some(header) if header.previous == file.id => header.previous_valid,
             // The next header is damaged or refers to a missing segment, so rely on what is attested or intact here.
-            _ => attested(file, &items).max(tail_end(&items, 0, file.bytes.len())),
+            _ => durable_end(file, &items).max(tail_end(&items, 0, file.bytes.len())),
         };
         let first = self.enter(file);
         self.durable(file, &items, valid, first);
@@ -164,7 +164,7 @@ impl Walk {
     /// Rules 4 and 5: replays the last segment. Anything that is not attested as durable may be a torn tail.
     fn last(&mut self, file: &File) {
         let items = frame::scan(&file.bytes, file.id, self.salt);
-        let durable = attested(file, &items);
+        let durable = durable_end(file, &items);
         let end = tail_end(&items, durable, file.bytes.len());
         self.found = Position { segment: file.id, offset: end };
         let is_undamaged = file.header.is_some()
@@ -213,17 +213,17 @@ impl Walk {
 
     /// Replays the durable part of a segment, before the offset `valid`. Damage there is corruption, not a torn write.
     fn durable(&mut self, file: &File, items: &[Item<'_>], valid: u64, first: bool) {
-        let named = file.header.as_ref().map_or(&[][..], |header| &header.groups);
+        let listed_groups = file.header.as_ref().map_or(&[][..], |header| &header.groups);
         let mut unattributed = None;
         if file.header.is_none() {
             unattributed = Some(0);
-            self.replay.damage(file.id, 0, None, named);
+            self.replay.damage(file.id, 0, None, listed_groups);
         }
         for item in items.iter().take_while(|item| item.offset() < valid) {
             match item {
                 Item::Frame(header, payload) => self.replay.frame(header, payload, &file.bytes, first),
                 Item::Damage { offset, header } => {
-                    self.replay.damage(file.id, *offset, header.as_ref(), named);
+                    self.replay.damage(file.id, *offset, header.as_ref(), listed_groups);
                     if header.is_none() {
                         unattributed.get_or_insert(*offset);
                     }
@@ -232,7 +232,7 @@ impl Walk {
         }
         if (file.bytes.len() as u64) < valid {
             unattributed.get_or_insert(file.bytes.len() as u64);
-            self.replay.damage(file.id, file.bytes.len() as u64, None, named);
+            self.replay.damage(file.id, file.bytes.len() as u64, None, listed_groups);
         }
         // Repeat at the end, because groups that first appear after the damage may also have had frames in it.
         if let Some(offset) = unattributed {
@@ -273,7 +273,7 @@ impl Walk {
 
 /// The length of a segment that is attested as durable. The file's name attests its preamble, and every intact header
 /// attests its durable position, whether it comes before or after any damage.
-fn attested(file: &File, items: &[Item<'_>]) -> u64 {
+fn durable_end(file: &File, items: &[Item<'_>]) -> u64 {
     let preamble = file.header.as_ref().map_or(0, |header| header.preamble);
     if planted!(TruncateMiddle) {
         return preamble;

@@ -51,8 +51,9 @@ impl Replay {
         }
     }
 
-    /// Records durable bytes that are not an intact frame. `named` has the groups that the segment's header lists.
-    pub(super) fn damage(&mut self, segment: u64, offset: u64, header: Option<&FrameHeader>, named: &[u64]) {
+    /// Records durable bytes that are not an intact frame. `listed_groups` has the groups that the segment's header
+    /// lists.
+    pub(super) fn damage(&mut self, segment: u64, offset: u64, header: Option<&FrameHeader>, listed_groups: &[u64]) {
         match header {
             Some(header) if header.kind == Kind::Mark => {} // This frame only records a durable position.
             Some(header) if header.kind != Kind::Segment => {
@@ -63,7 +64,7 @@ impl Replay {
                 let found = Suspicion { segment, offset, cause: SuspicionCause::UnattributedDamage };
                 // This also covers a group that is new in this segment and appears only in the damaged frame.
                 self.unattributed.get_or_insert(found);
-                for group in named {
+                for group in listed_groups {
                     self.groups.entry(*group).or_default();
                 }
                 for group in self.groups.values_mut() {
@@ -78,9 +79,9 @@ impl Replay {
         for group in self.groups.values_mut() {
             let Some((first, last)) = group.state.entries else { continue };
             // `HardState::decode` has checked that `first <= last`, and all updates preserve that.
-            let held = group.entries.range(first..=last).count() as u64;
+            let count = group.entries.range(first..=last).count() as u64;
             let expected = (last - first).saturating_add(1);
-            if held != expected {
+            if count != expected {
                 let found = Suspicion { segment, offset: 0, cause: SuspicionCause::MissingEntries };
                 group.state.suspect.get_or_insert(found);
             }
@@ -119,10 +120,10 @@ impl Replay {
             self.groups.insert(header.group, GroupReplay { state, entries: BTreeMap::new() });
             return;
         }
-        let known = self.group(header.group);
-        let carried = state.suspect.or(known.state.suspect);
-        let agrees = known.state.next_sequence == state.next_sequence && known.state.entries == state.entries;
-        known.state = HardState { suspect: known.state.suspect.or(carried), ..state };
+        let group = self.group(header.group);
+        let carried = state.suspect.or(group.state.suspect);
+        let agrees = group.state.next_sequence == state.next_sequence && group.state.entries == state.entries;
+        group.state = HardState { suspect: group.state.suspect.or(carried), ..state };
         if !agrees {
             self.suspect(header.group, header, SuspicionCause::BrokenSequence);
         }

@@ -28,7 +28,8 @@ impl RetainedSegments {
     /// Copies the entries of the emptiest segments, which frees those. `entries` must be all live entries.
     pub fn release_sparse<'a>(&mut self, entries: impl Iterator<Item = &'a mut Bytes>) {
         self.bytes_since_pass = 0;
-        let mut segments: Vec<(Bytes, Vec<&mut Bytes>)> = self.segments.drain(..).map(|of| (of, Vec::new())).collect();
+        let mut segments: Vec<(Bytes, Vec<&mut Bytes>)> =
+            self.segments.drain(..).map(|segment| (segment, Vec::new())).collect();
         segments.retain(|(segment, _)| !segment.is_empty());
         segments.sort_by_key(|(segment, _)| segment.as_ptr());
         for entry in entries.filter(|entry| entry.len() >= SHARED_BYTES_MIN) {

@@ -172,9 +172,9 @@ impl Writer {
         segments.push_back(Segment::new(loaded.next_segment, length, length));
         for (group, replay) in &loaded.groups {
             for (index, (segment, payload)) in &replay.entries {
-                let holder = segments.iter_mut().find(|s| s.id == *segment);
-                let holder = holder.expect("entries come from segments of the chain or from the new one");
-                holder.add_entry(*group, *index, payload.len());
+                let containing = segments.iter_mut().find(|s| s.id == *segment);
+                let containing = containing.expect("entries come from segments of the chain or from the new one");
+                containing.add_entry(*group, *index, payload.len());
             }
         }
         let at = Position { segment: loaded.next_segment, offset: length };
@@ -207,11 +207,11 @@ impl Writer {
     /// Runs until the log is closed, fails, or has no handles left.
     pub(super) async fn run(mut self) {
         let _end = EndOnDrop(self.queue.clone());
-        let mut gatherer = BatchWaiter::default();
+        let mut batch_waiter = BatchWaiter::default();
         loop {
             let _timed_out = stoa_env::timeout(COMMITTED_LINGER, self.queue.gather()).await;
             let queue = &self.queue;
-            gatherer.wait_for_batch(|| queue.pending()).await;
+            batch_waiter.wait_for_batch(|| queue.pending()).await;
             match self.queue.take() {
                 Taken::Ops(ops) => {
                     let bytes = ops.iter().map(|op| op.bytes).sum();
@@ -407,12 +407,12 @@ impl Writer {
 
     /// Truncates the current segment to the end of its last complete append.
     async fn truncate_partial_append(&mut self) -> Result<(), WalError> {
-        let doing = "truncating a segment after the disk filled up";
-        let length = self.file.len().await.map_err(|e| WalError::failed(doing, e))?;
+        let operation = "truncating a segment after the disk filled up";
+        let length = self.file.len().await.map_err(|e| WalError::failed(operation, e))?;
         if length < self.at.offset {
-            return Err(WalError::failed(doing, io::Error::other("the segment is shorter than what was written")));
+            return Err(WalError::failed(operation, io::Error::other("the segment is shorter than what was written")));
         }
-        self.file.truncate(self.at.offset).await.map_err(|e| WalError::failed(doing, e))
+        self.file.truncate(self.at.offset).await.map_err(|e| WalError::failed(operation, e))
     }
 
     async fn sync(&mut self) -> Result<(), WalError> {
@@ -459,14 +459,14 @@ impl Writer {
     /// The number of oldest segments that can be deleted: all their entries are purged, and no damage pins them.
     fn deletable_count(&self) -> usize {
         // Computed lazily, because this runs in every round and visits every group.
-        let pin = std::cell::LazyCell::new(|| self.pinned_from());
+        let pin = std::cell::LazyCell::new(|| self.first_pinned_segment());
         let older = self.segments.len() - 1;
         let free = |segment: &&Segment| self.live_groups(segment).next().is_none() && segment.id < *pin;
         self.segments.iter().take(older).take_while(free).count()
     }
 
     /// The oldest damaged segment. It and all later segments must be kept.
-    fn pinned_from(&self) -> u64 {
+    fn first_pinned_segment(&self) -> u64 {
         let damaged = self.groups.values().filter_map(|state| state.suspect.map(|found| found.segment));
         damaged.chain(self.oldest_damaged).min().unwrap_or(u64::MAX)
     }
@@ -504,7 +504,7 @@ impl Writer {
             .unwrap_or_default();
         let live = self.live_bytes();
         let to_rewrite = self.segment_to_rewrite();
-        let is_blocked = to_rewrite.is_some_and(|id| id >= self.pinned_from());
+        let is_blocked = to_rewrite.is_some_and(|id| id >= self.first_pinned_segment());
         self.queue.update_stats(|stats| {
             stats.height = self.durable;
             stats.live_bytes = live;

@@ -29,7 +29,7 @@ fn heartbeats_that_are_answered_after_their_interval_count_only_with_slack() {
         let all = group(&disks, &net, &wal_options()).await;
         let (leader, timing) = (leader(&all), all[0].0.env.timing);
         let set_slack = |slack| all.iter().for_each(|(process, _)| process.env.batcher.set_extra_timeout(slack));
-        set_slack(timing.crowd_slack());
+        set_slack(timing.overload_timeout_extension());
         // A heartbeat now takes between one and three intervals.
         net.set_speed(Some(600));
         pause(3_000).await;

@@ -252,12 +252,12 @@ impl Command {
     }
 
     fn flags(&self) -> u8 {
-        let of_values = match self {
+        let values_flag = match self {
             Self::Define(_) | Self::Write { .. } => FLAG_VALUES,
             _ => 0,
         };
         let has_step = matches!(self, Self::Write { step: Some(_), .. } | Self::WriteByRow { step: Some(_), .. });
-        of_values | if has_step { FLAG_STEP } else { 0 }
+        values_flag | if has_step { FLAG_STEP } else { 0 }
     }
 
     /// Encodes the command as a log entry.
@@ -349,14 +349,14 @@ impl Command {
         let kind = u8::get(&mut input)?;
         let flags = u8::get(&mut input)?;
         input.align(8)?;
-        let known = match kind {
+        let allowed = match kind {
             KIND_WRITE => FLAG_STEP | FLAG_VALUES,
             KIND_DEFINE => FLAG_VALUES,
             KIND_REMAINDER | KIND_COPIED => FLAG_STEP,
             _ => 0,
         };
-        if flags & !known != 0 {
-            return Err(DecodeError::invalid("a command's flags field", flags, format!("a subset of {known:#b}")));
+        if flags & !allowed != 0 {
+            return Err(DecodeError::invalid("a command's flags field", flags, format!("a subset of {allowed:#b}")));
         }
         let command = Self::decode_kind(kind, flags, input, bytes)?;
         Ok(if flags & FLAG_VALUES != 0 { command } else { command.by_row() })
@@ -373,8 +373,8 @@ impl Command {
             KIND_WRITE | KIND_REMAINDER | KIND_COPIED => {
                 let stamp_us = i64::get(&mut input)?;
                 let step = SessionSequence::get(&mut input)?;
-                let nothing = SessionSequence { session: 0, sequence: 0 };
-                if flags & FLAG_STEP == 0 && step != nothing {
+                let no_sequence = SessionSequence { session: 0, sequence: 0 };
+                if flags & FLAG_STEP == 0 && step != no_sequence {
                     return Err(DecodeError::invalid("an unused batch sequence number", "not zero", "zero"));
                 }
                 let step = (flags & FLAG_STEP != 0).then_some(step);

@@ -97,7 +97,7 @@ impl Pack {
             }
             let write = Command::decode(&bytes)?;
             if !pack.accepts(&write)
-                || pack.writes.first().is_some_and(|of| of.write_stamp_us() != write.write_stamp_us())
+                || pack.writes.first().is_some_and(|first| first.write_stamp_us() != write.write_stamp_us())
             {
                 return Err(invalid());
             }
@@ -121,8 +121,9 @@ fn bytes_of(write: &Command) -> usize {
 }
 
 fn have_same_columns(one: &RowBatch, other: &RowBatch) -> bool {
-    let [ours, theirs] = [one, other].map(|batch| batch.columns().iter().map(|column| (column.feature, column.ty)));
-    one.schema_version() == other.schema_version() && ours.eq(theirs)
+    let [columns, other_columns] =
+        [one, other].map(|batch| batch.columns().iter().map(|column| (column.feature, column.ty)));
+    one.schema_version() == other.schema_version() && columns.eq(other_columns)
 }
 
 #[cfg(test)]

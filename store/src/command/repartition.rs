@@ -66,20 +66,20 @@ pub struct Import {
     /// The schema version that the rows are encoded with.
     pub schema_version: u32,
     /// The number of features that rows without per-value times were written with.
-    pub known: u16,
+    pub known_features: u16,
     /// The rows in snapshot encoding, each with a u32 length prefix.
     pub rows: Bytes,
 }
 
 impl Wire for Import {
     fn put(&self, out: &mut Vec<u8>) {
-        (self.round, (self.group, (self.schema_version, self.known))).put(out);
+        (self.round, (self.group, (self.schema_version, self.known_features))).put(out);
         put_bytes(&self.rows, out);
     }
 
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (round, (group, (schema_version, known))) = Wire::get(input)?;
-        Ok(Self { round, group, schema_version, known, rows: Vec::<u8>::get(input)?.into() })
+        let (round, (group, (schema_version, known_features))) = Wire::get(input)?;
+        Ok(Self { round, group, schema_version, known_features, rows: Vec::<u8>::get(input)?.into() })
     }
 }
 
@@ -134,13 +134,14 @@ impl RepartitionState {
                 }
                 Ok(index)
             }
-            RepartitionStep::Rows(Import { round, .. }) => self.take(round).map(|_| index),
+            RepartitionStep::Rows(Import { round, .. }) => self.accept_round(round).map(|_| index),
             RepartitionStep::Mark(Round { source, as_of: LogIndex(0) }) => {
-                let complete = self.sources_progress.iter().find(|of| of.source == source).map(|of| of.complete);
-                Ok(if self.opened.is_some() { LogIndex(u64::MAX) } else { complete.unwrap_or_default() })
+                let progress = self.sources_progress.iter().find(|progress| progress.source == source);
+                let complete = progress.map_or(LogIndex(0), |progress| progress.complete);
+                Ok(if self.opened.is_some() { LogIndex(u64::MAX) } else { complete })
             }
             RepartitionStep::Mark(round) => {
-                self.take(round)?.complete = round.as_of;
+                self.accept_round(round)?.complete = round.as_of;
                 Ok(round.as_of)
             }
             RepartitionStep::Finish(Finish { round, sources, .. }) => self.finish(index, round, sources),
@@ -148,27 +149,28 @@ impl RepartitionState {
     }
 
     fn check_source_of(&self, id: u64) -> Result<(), ErrorBody> {
-        let over = || ErrorBody::new(ErrorCode::Conflict, format!("the partition is not a source of repartition {id}"));
-        (self.source_of == Some(id)).then_some(()).ok_or_else(over)
+        let conflict =
+            || ErrorBody::new(ErrorCode::Conflict, format!("the partition is not a source of repartition {id}"));
+        (self.source_of == Some(id)).then_some(()).ok_or_else(conflict)
     }
 
     fn finish(&mut self, index: LogIndex, round: Round, sources: u8) -> Result<LogIndex, ErrorBody> {
         if let Some(opened) = self.opened {
             return Ok(opened);
         }
-        if !self.sources_progress.iter().any(|of| of.source == round.source && of.is_finished) {
-            let progress = self.take(round)?;
+        if !self.sources_progress.iter().any(|progress| progress.source == round.source && progress.is_finished) {
+            let progress = self.accept_round(round)?;
             (progress.complete, progress.is_finished) = (LogIndex(u64::MAX), true);
         }
-        if self.sources_progress.iter().filter(|of| of.is_finished).count() >= usize::from(sources) {
+        if self.sources_progress.iter().filter(|progress| progress.is_finished).count() >= usize::from(sources) {
             (self.opened, self.sources_progress) = (Some(index), Vec::new());
         }
         Ok(index)
     }
 
     /// Accepts a round, unless a later one has started.
-    fn take(&mut self, Round { source, as_of }: Round) -> Result<&mut SourceProgress, ErrorBody> {
-        let is_new = self.opened.is_none() && self.sources_progress.iter().all(|of| of.source != source);
+    fn accept_round(&mut self, Round { source, as_of }: Round) -> Result<&mut SourceProgress, ErrorBody> {
+        let is_new = self.opened.is_none() && self.sources_progress.iter().all(|progress| progress.source != source);
         if is_new && self.sources_progress.len() < SOURCES_MAX {
             self.sources_progress.push(SourceProgress {
                 source,
@@ -177,8 +179,8 @@ impl RepartitionState {
                 is_finished: false,
             });
         }
-        let fits = |of: &&mut SourceProgress| of.source == source && !of.is_finished && of.newest <= as_of;
-        let Some(progress) = self.sources_progress.iter_mut().find(fits) else {
+        let accepts = |from: &&mut SourceProgress| from.source == source && !from.is_finished && from.newest <= as_of;
+        let Some(progress) = self.sources_progress.iter_mut().find(accepts) else {
             let message = format!("the partition no longer accepts rows from partition {source} as of entry {as_of}");
             return Err(ErrorBody::new(ErrorCode::Conflict, message));
         };
@@ -231,7 +233,7 @@ mod tests {
                 round,
                 group: FeatureGroupId(1),
                 schema_version: 1,
-                known: 0,
+                known_features: 0,
                 rows: Bytes::new(),
             })
         };

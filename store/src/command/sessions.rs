@@ -57,8 +57,8 @@ impl Sessions {
     pub fn check_sequence(&self, step: SessionSequence, content: u64) -> SequenceCheck {
         let SessionAnswer { last, index } = self.answer(step.session);
         if step.sequence != 0 && step.sequence <= last {
-            let known = self.step(step.session).map(|last| last.content);
-            match step.sequence == last && known == Some(content) {
+            let last_content = self.step(step.session).map(|last| last.content);
+            match step.sequence == last && last_content == Some(content) {
                 true => SequenceCheck::Repeated(index),
                 false => SequenceCheck::Conflict,
             }
@@ -96,15 +96,15 @@ impl Sessions {
     }
 
     /// All session IDs, ascending.
-    pub fn numbers(&self) -> Vec<u128> {
+    pub fn ids(&self) -> Vec<u128> {
         self.last.iter().map(|(session, _)| *session).collect()
     }
 
     /// The most recently used session whose ID has this upper half.
     pub fn newest_with(&self, prefix: u64) -> Option<u128> {
         let first = self.last.partition_point(|(session, _)| upper(*session) < prefix);
-        let with = self.last[first..].iter().take_while(|(session, _)| upper(*session) == prefix);
-        with.max_by_key(|(_, entry)| entry.index).map(|(session, _)| *session)
+        let matching = self.last[first..].iter().take_while(|(session, _)| upper(*session) == prefix);
+        matching.max_by_key(|(_, entry)| entry.index).map(|(session, _)| *session)
     }
 
     /// The highest log index of any session.

@@ -16,8 +16,8 @@ const DEPTH_MAX: u32 = 20;
 /// of them. With 32, about 500 deltas of equal size can be written before any of them is merged a second time.
 pub(crate) const RUNS_MAX: usize = 32;
 
-/// The value of [`GroupSummary::known`] that stands for all features of the feature group.
-pub(crate) const KNOWS_ALL: u16 = u16::MAX;
+/// The value of [`GroupSummary::known_features`] that stands for all features of the feature group.
+pub(crate) const ALL_FEATURES: u16 = u16::MAX;
 
 /// The trailer's entry for one row chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,10 +63,10 @@ pub(crate) struct GroupSummary {
     /// The total length of keys and variable-width values, which counts toward the logical size.
     pub variable_bytes: u64,
     /// The number of rows with per-value event times.
-    pub timed: u64,
+    pub timed_rows: u64,
     /// The number of features that rows without per-value event times were written with. Later features were never
     /// written in those rows.
-    pub known: u16,
+    pub known_features: u16,
     /// Keys are divided into ranges by this many leading bits of their hash. In [`ChunkLayout::Ranges`], a chunk has
     /// rows of only one range.
     pub depth: u32,
@@ -91,13 +91,13 @@ impl Trailer {
         self.state.put(out);
         put_list(&self.groups, out);
         if self.layout == ChunkLayout::Ranges
-            && self.groups.iter().all(|group| group.timed == 0 && group.known == KNOWS_ALL)
+            && self.groups.iter().all(|group| group.timed_rows == 0 && group.known_features == ALL_FEATURES)
         {
             return ChunkFormat::NoTimes;
         }
         for group in &self.groups {
-            group.timed.put(out);
-            group.known.put(out);
+            group.timed_rows.put(out);
+            group.known_features.put(out);
         }
         if self.layout == ChunkLayout::Ranges {
             return ChunkFormat::Times;
@@ -113,7 +113,7 @@ impl Trailer {
         let mut groups: Vec<GroupSummary> = get_list(&mut input, "groups")?;
         if has_times(version) {
             for group in &mut groups {
-                (group.timed, group.known) = (u64::get(&mut input)?, u16::get(&mut input)?);
+                (group.timed_rows, group.known_features) = (u64::get(&mut input)?, u16::get(&mut input)?);
             }
         }
         let layout = ChunkLayout::of(version);
@@ -153,8 +153,8 @@ impl Wire for GroupSummary {
         let (rows, tombstones, variable_bytes) = (u64::get(input)?, u64::get(input)?, u64::get(input)?);
         let depth = u32::get(input)?;
         let chunks = get_list(input, "chunks")?;
-        let (timed, known) = (0, KNOWS_ALL);
-        Ok(Self { id, digest, rows, tombstones, variable_bytes, timed, known, depth, chunks, runs: Vec::new() })
+        let (timed_rows, known_features, runs) = (0, ALL_FEATURES, Vec::new());
+        Ok(Self { id, digest, rows, tombstones, variable_bytes, timed_rows, known_features, depth, chunks, runs })
     }
 }
 
@@ -194,10 +194,10 @@ impl GroupSummary {
                 "the row count of the feature group",
             ));
         }
-        if self.timed > self.rows {
+        if self.timed_rows > self.rows {
             return Err(DecodeError::invalid(
                 "the number of rows with per-value timestamps",
-                self.timed,
+                self.timed_rows,
                 format!("up to {} rows", self.rows),
             ));
         }

@@ -474,10 +474,10 @@ impl IndexWriter {
         for (addr, first) in self.addrs_and_entries() {
             let SegmentMeta { depth, .. } = self.meta(addr);
             assert!(depth <= self.directory.depth, "the directory tells the segments apart");
-            let alike = 1 << (self.directory.depth - depth);
-            assert_eq!(first % alike, 0, "a segment begins where its prefix does");
+            let width = 1 << (self.directory.depth - depth);
+            assert_eq!(first % width, 0, "a segment begins where its prefix does");
             assert!(
-                (first..first + alike).all(|entry| self.directory.at(entry) == addr),
+                (first..first + width).all(|entry| self.directory.at(entry) == addr),
                 "all that begins with its prefix leads to a segment"
             );
             assert_eq!(self.shared.rows(addr).count(), used(addr));

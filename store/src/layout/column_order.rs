@@ -33,9 +33,9 @@ impl ColumnOrders {
 
     /// Returns the packing order of all `features` features of a feature group.
     pub(crate) fn of(&self, group: FeatureGroupId, features: usize) -> Vec<usize> {
-        let known = self.0.get(&group).into_iter().flatten().map(|feature| usize::from(*feature));
+        let preferred = self.0.get(&group).into_iter().flatten().map(|feature| usize::from(*feature));
         // The partition's schema may not have all the features that a view reads yet.
-        let mut order: Vec<usize> = known.filter(|feature| *feature < features).collect();
+        let mut order: Vec<usize> = preferred.filter(|feature| *feature < features).collect();
         let mut is_placed = vec![false; features];
         order.iter().for_each(|feature| is_placed[*feature] = true);
         order.extend((0..features).filter(|feature| !is_placed[*feature]));

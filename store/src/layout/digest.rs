@@ -252,12 +252,12 @@ fn put_eight(feature: usize, value: &[u8; 8], scratch: &mut Vec<u8>) {
     scratch.extend_from_slice(&piece);
 }
 
-/// Hashes a definition. `known` is the number of features that rows without per-value event times were written with. It
-/// is included only if the schema has more features than that.
-pub(crate) fn definition_digest(group: &FeatureGroup, known: u16) -> u128 {
+/// Hashes a definition. `known_features` is the number of features that rows without per-value event times were written
+/// with. It is included only if the schema has more features than that.
+pub(crate) fn definition_digest(group: &FeatureGroup, known_features: u16) -> u128 {
     let mut bytes = group.to_bytes();
-    if usize::from(known) < group.features.len() {
-        known.put(&mut bytes);
+    if usize::from(known_features) < group.features.len() {
+        known_features.put(&mut bytes);
     }
     xxh3_128(&bytes)
 }

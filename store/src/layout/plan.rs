@@ -248,7 +248,7 @@ impl LayoutPlan {
     }
 
     pub fn bytes(&self) -> usize {
-        let earlier = |of: &WideningHistory| vec_bytes(&of.types) + vec_bytes(&of.locations);
+        let earlier = |history: &WideningHistory| vec_bytes(&history.types) + vec_bytes(&history.locations);
         vec_bytes(&self.strides)
             + vec_bytes(&self.starts)
             + vec_bytes(&self.features)
@@ -316,9 +316,9 @@ impl LayoutPlan {
             };
             self.strides[column_group] += width;
             match self.features.get_mut(at) {
-                Some(known) => {
-                    loc.null = known.null;
-                    let before = std::mem::replace(known, loc);
+                Some(existing) => {
+                    loc.null = existing.null;
+                    let before = std::mem::replace(existing, loc);
                     match self.earlier.binary_search_by_key(&at, |earlier| usize::from(earlier.feature)) {
                         Ok(found) => self.earlier[found].locations.push(before),
                         Err(free) => {
@@ -364,8 +364,8 @@ impl LayoutPlan {
             self.dropped.extend(feature.dropped.then_some(at));
             self.defaults.extend(feature.default_as_read().map(|bytes| (at, bytes)));
             if loc.widened {
-                let known = earlier.next_if(|known| known.feature == at);
-                let locations = known.map_or_else(Vec::new, |known| known.locations);
+                let history = earlier.next_if(|history| history.feature == at);
+                let locations = history.map_or_else(Vec::new, |history| history.locations);
                 let types = feature.earlier.iter().map(|earlier| earlier.ty).collect();
                 self.earlier.push(WideningHistory { feature: at, types, locations });
             }
@@ -418,9 +418,10 @@ impl LayoutPlan {
 }
 
 /// The bytes needed for the validity bits of `features` and for their new explicit-null bits. Only features from number
-/// `known` on that have a default need a new one.
-fn validity_bytes(group: &FeatureGroup, features: &[usize], known: usize) -> usize {
-    let nulls = features.iter().filter(|at| **at >= known && group.features[**at].default.is_some()).count();
+/// `existing_features` on that have a default need a new one.
+fn validity_bytes(group: &FeatureGroup, features: &[usize], existing_features: usize) -> usize {
+    let nulls =
+        features.iter().filter(|at| **at >= existing_features && group.features[**at].default.is_some()).count();
     (features.len() + nulls).div_ceil(8)
 }
 

@@ -60,7 +60,7 @@ impl FeatureSet {
     }
 
     /// All features from `first` on, in a bitmap of `words` words.
-    fn from_on(first: usize, words: usize) -> Self {
+    fn starting_at(first: usize, words: usize) -> Self {
         let word = |at: usize| match first.saturating_sub(at * 64) {
             below @ 0..64 => u64::MAX << below,
             _ => 0,
@@ -85,8 +85,8 @@ impl FeatureSet {
     }
 
     /// Whether this set contains all of `others`.
-    pub fn contain(&self, others: &Self) -> bool {
-        self.0.iter().zip(&others.0).all(|(mine, theirs)| theirs & !mine == 0)
+    pub fn contains_all(&self, others: &Self) -> bool {
+        self.0.iter().zip(&others.0).all(|(word, other_word)| other_word & !word == 0)
     }
 
     /// The feature numbers in ascending order.
@@ -102,18 +102,18 @@ impl FeatureSet {
         self.0.iter().enumerate().flat_map(bits)
     }
 
-    fn each(mut self, others: &Self, change: impl Fn(&mut u64, u64)) -> Self {
-        self.0.iter_mut().zip(&others.0).for_each(|(mine, theirs)| change(mine, *theirs));
+    fn combine(mut self, others: &Self, change: impl Fn(&mut u64, u64)) -> Self {
+        self.0.iter_mut().zip(&others.0).for_each(|(word, other_word)| change(word, *other_word));
         self
     }
     fn and(self, others: &Self) -> Self {
-        self.each(others, |mine, theirs| *mine &= theirs)
+        self.combine(others, |word, other_word| *word &= other_word)
     }
     fn or(self, others: &Self) -> Self {
-        self.each(others, |mine, theirs| *mine |= theirs)
+        self.combine(others, |word, other_word| *word |= other_word)
     }
     fn without(self, others: &Self) -> Self {
-        self.each(others, |mine, theirs| *mine &= !theirs)
+        self.combine(others, |word, other_word| *word &= !other_word)
     }
 
     /// Appends the set, encoded as runs.
@@ -122,24 +122,24 @@ impl FeatureSet {
     }
 }
 
-/// The meaning of a row that stores no per-value times: its newest event set the first `known` features, and the rest
-/// were never written.
+/// The meaning of a row that stores no per-value times: its newest event set the first `known_features` features, and
+/// the rest were never written.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct ImplicitTimes {
     /// The writable features that have not been dropped.
     pub live: FeatureSet,
     /// In such rows, the features from this number on were never written.
-    pub known: u16,
-    /// The live features from `known` on.
+    pub known_features: u16,
+    /// The live features from `known_features` on.
     unknown: FeatureSet,
 }
 
 impl ImplicitTimes {
-    pub fn new(group: &FeatureGroup, known: u16) -> Self {
+    pub fn new(group: &FeatureGroup, known_features: u16) -> Self {
         let writable = writable_count(&group.features);
         let live = FeatureSet::of(group.features.len(), |at| at < writable && !group.features[at].dropped);
-        let unknown = FeatureSet::from_on(known.into(), live.0.len()).and(&live);
-        Self { live, known, unknown }
+        let unknown = FeatureSet::starting_at(known_features.into(), live.0.len()).and(&live);
+        Self { live, known_features, unknown }
     }
 
     /// Whether such rows were written with all live features.
@@ -184,9 +184,9 @@ impl ValueTimes {
                 let features: &mut FeatureSet = older.entry(stamp).or_insert_with(|| FeatureSet::none(words));
                 run.for_each(|feature| features.insert(feature.into()));
             };
-            let known = visit_times(bytes, words * 64, visit).expect("it was checked, or made here");
+            let known_features = visit_times(bytes, words * 64, visit).expect("it was checked, or made here");
             let before = older.remove(&None).unwrap_or_else(|| FeatureSet::none(words));
-            never = FeatureSet::from_on(known.into(), words).or(&before).and(&implicit.live);
+            never = FeatureSet::starting_at(known_features.into(), words).or(&before).and(&implicit.live);
         }
         if !never.is_empty() {
             older.insert(None, never);
@@ -196,8 +196,8 @@ impl ValueTimes {
 
     /// The subset of `features` that a late event may set, because no newer event has set them.
     pub fn writable_by(&self, features: &FeatureSet, event: EventStamp) -> FeatureSet {
-        let of_older = self.older.range(..=Some(event)).map(|(_, of)| of);
-        of_older.fold(FeatureSet::none(features.0.len()), |sum, of| sum.or(of)).and(features)
+        let of_older = self.older.range(..=Some(event)).map(|(_, set)| set);
+        of_older.fold(FeatureSet::none(features.0.len()), |sum, set| sum.or(set)).and(features)
     }
 
     /// Records that `event` has set these features. `head` is the row's newest event before this one.
@@ -209,10 +209,10 @@ impl ValueTimes {
         implicit: &ImplicitTimes,
     ) {
         if let Some(head) = head.filter(|head| event > *head) {
-            let of_head = self.older.values().fold(implicit.live.clone(), |left, of| left.without(of));
+            let of_head = self.older.values().fold(implicit.live.clone(), |left, set| left.without(set));
             self.older.insert(Some(head), of_head);
         }
-        let remove_written = |of: &mut FeatureSet| *of = std::mem::take(of).without(features);
+        let remove_written = |set: &mut FeatureSet| *set = std::mem::take(set).without(features);
         self.older.values_mut().for_each(remove_written);
         if head.is_some_and(|head| event < head) {
             let of_event = self.older.remove(&Some(event)).unwrap_or_else(|| FeatureSet::none(implicit.words()));
@@ -223,22 +223,22 @@ impl ValueTimes {
     /// Encodes the times into `out`. The result is empty if they equal the implicit times.
     pub fn write(&self, implicit: &ImplicitTimes, out: &mut Vec<u8>) {
         out.clear();
-        let live = |of: &FeatureSet| of.clone().and(&implicit.live);
+        let live = |set: &FeatureSet| set.clone().and(&implicit.live);
         let never = self.older.get(&None).map_or_else(|| FeatureSet::none(implicit.words()), live);
-        let older: Vec<_> = self.older.iter().filter_map(|(stamp, of)| Some(((*stamp)?, live(of)))).collect();
-        let older: Vec<_> = older.into_iter().filter(|(_, of)| !of.is_empty()).collect();
+        let older: Vec<_> = self.older.iter().filter_map(|(stamp, set)| Some(((*stamp)?, live(set)))).collect();
+        let older: Vec<_> = older.into_iter().filter(|(_, set)| !set.is_empty()).collect();
         if older.is_empty() && never == implicit.unknown {
             return;
         }
         let written = implicit.live.clone().without(&never);
-        let known = written.iter().last().map_or(0, |last| last + 1);
-        let before = never.without(&FeatureSet::from_on(known, implicit.words()));
-        (known as u16 | if before.is_empty() { 0 } else { MORE }).put(out);
+        let known_features = written.iter().last().map_or(0, |last| last + 1);
+        let before = never.without(&FeatureSet::starting_at(known_features, implicit.words()));
+        (known_features as u16 | if before.is_empty() { 0 } else { MORE }).put(out);
         before.put(out);
-        for ((event_time, sequence), of) in older {
+        for ((event_time, sequence), set) in older {
             event_time.put(out);
             sequence.put(out);
-            of.put(out);
+            set.put(out);
         }
     }
 }

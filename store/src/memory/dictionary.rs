@@ -87,8 +87,8 @@ impl Dictionary {
         }
         self.puts += 1;
         let hash = value_hash(seed, bytes);
-        let known = self.find(hash, |other| arena.shared().equals(other, bytes) && !arena.must_move(other));
-        let given = match known {
+        let bucket = self.find(hash, |other| arena.shared().equals(other, bytes) && !arena.must_move(other));
+        let result = match bucket {
             Some(at) if self.table[at].count < u32::MAX => {
                 self.table[at].count += 1;
                 self.hits += 1;
@@ -96,8 +96,8 @@ impl Dictionary {
             }
             _ => {
                 let reference = arena.put(bytes);
-                let room = self.entries < ENTRIES_MAX && self.text_bytes + reference.slot_bytes() <= TEXT_BYTES_MAX;
-                match known.is_none() && room {
+                let has_room = self.entries < ENTRIES_MAX && self.text_bytes + reference.slot_bytes() <= TEXT_BYTES_MAX;
+                match bucket.is_none() && has_room {
                     true => (self.insert(hash, reference.into_shared()), true),
                     false => (reference, true),
                 }
@@ -106,7 +106,7 @@ impl Dictionary {
         if self.puts == self.window {
             self.end_window();
         }
-        given
+        result
     }
 
     /// Moves one user off a slot that compaction is vacating. The first user allocates a new slot and the others share
@@ -152,16 +152,16 @@ impl Dictionary {
     pub fn check(&self, users: &BTreeMap<ArenaRef, u32>, seed: u64, arena: &Arena) {
         // The limits double during compaction, when a value can have two entries.
         assert!(self.entries <= 2 * ENTRIES_MAX && self.text_bytes <= 2 * TEXT_BYTES_MAX);
-        let known: Vec<Entry> = self.table.iter().filter(|entry| entry.count > 0).copied().collect();
-        assert_eq!(known.len(), self.entries);
-        assert_eq!(known.iter().map(|entry| entry.reference.slot_bytes()).sum::<usize>(), self.text_bytes);
-        for entry in known {
+        let entries: Vec<Entry> = self.table.iter().filter(|entry| entry.count > 0).copied().collect();
+        assert_eq!(entries.len(), self.entries);
+        assert_eq!(entries.iter().map(|entry| entry.reference.slot_bytes()).sum::<usize>(), self.text_bytes);
+        for entry in entries {
             assert!(self.bucket_of(entry.reference, seed, arena).is_some(), "an entry is found by its value");
             assert_eq!(users.get(&entry.reference), Some(&entry.count), "rows that have {:?}", entry.reference);
         }
         for (reference, count) in users {
-            let known = self.bucket_of(*reference, seed, arena).is_some();
-            assert!(known || *count == 1, "{count} rows have {reference:?}, of which nothing is known");
+            let is_indexed = self.bucket_of(*reference, seed, arena).is_some();
+            assert!(is_indexed || *count == 1, "{count} rows have {reference:?}, of which nothing is known");
         }
     }
 
@@ -322,12 +322,12 @@ mod tests {
     #[test]
     fn equal_values_share_a_slot_until_the_last_is_retired() {
         let mut table = Table::new();
-        let given: Vec<_> = (0..1_200).map(|at| table.put(&format!("value {}", at % 400))).collect();
+        let result: Vec<_> = (0..1_200).map(|at| table.put(&format!("value {}", at % 400))).collect();
         table.check();
         assert_eq!((table.users.len(), table.dictionary.entries), (400, 400));
         assert!(table.users.values().all(|users| *users == 3));
         let full = table.dictionary.bytes();
-        for (at, reference) in given.into_iter().enumerate().filter(|(at, _)| at % 400 > 5) {
+        for (at, reference) in result.into_iter().enumerate().filter(|(at, _)| at % 400 > 5) {
             table.retire(reference);
             if at % 100 == 0 {
                 table.check();

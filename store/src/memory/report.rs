@@ -44,12 +44,12 @@ impl MemoryReport {
 
     /// Adds another report to this one.
     pub fn add(&mut self, other: &Self) {
-        self.each(other, |mine, theirs| *mine += theirs);
+        self.each(other, |sum, bytes| *sum += bytes);
     }
 
     /// Subtracts a report that was added earlier.
     pub fn subtract(&mut self, other: &Self) {
-        self.each(other, |mine, theirs| *mine -= theirs);
+        self.each(other, |sum, bytes| *sum -= bytes);
     }
 
     fn each(&mut self, other: &Self, change: impl Fn(&mut u64, u64)) {
@@ -80,8 +80,8 @@ pub(crate) fn map_bytes(entries: usize, entry_bytes: usize) -> usize {
 }
 
 /// The heap memory of a vector in bytes.
-pub(crate) fn vec_bytes<T>(of: &Vec<T>) -> usize {
-    of.capacity() * size_of::<T>()
+pub(crate) fn vec_bytes<T>(vec: &Vec<T>) -> usize {
+    vec.capacity() * size_of::<T>()
 }
 
 /// The heap memory of a definition in bytes.

@@ -149,8 +149,8 @@ impl Partition {
                 Outcome::Noop
             }
             Command::Rewind { stamp_us } | Command::RewindClock { stamp_us } => {
-                let legal_us = if matches!(command, Command::Rewind { .. }) { 0 } else { EVENT_FUTURE_US_MAX };
-                self.rewind(index, *stamp_us, legal_us).map_or_else(Outcome::Refused, |()| Outcome::Noop)
+                let future_us_max = if matches!(command, Command::Rewind { .. }) { 0 } else { EVENT_FUTURE_US_MAX };
+                self.rewind(index, *stamp_us, future_us_max).map_or_else(Outcome::Refused, |()| Outcome::Noop)
             }
             Command::GuardedSweep { sweep, schema_version }
                 if self.group(sweep.group).is_some_and(|group| group.schema_version != *schema_version) =>
@@ -252,8 +252,8 @@ impl Partition {
 
     /// Whether this definition would replace an existing one: it differs and is a valid successor.
     fn changes_schema(&self, group: &FeatureGroup) -> bool {
-        let known = self.tables.get(&group.id).map(|writer| &writer.table.definition);
-        known.is_some_and(|known| known != group && group.check().is_ok() && group.follows(known).is_ok())
+        let current = self.tables.get(&group.id).map(|writer| &writer.table.definition);
+        current.is_some_and(|current| current != group && group.check().is_ok() && group.follows(current).is_ok())
     }
 
     /// Hydrates a feature group's rows up to and including `last_hash`.
@@ -361,10 +361,10 @@ impl Partition {
         assert_eq!(groups.arena + self.ctx.retired_bytes, self.ctx.arena.bytes().used);
     }
 
-    fn digest_with(&self, of: impl Fn(&TableWriter) -> GroupDigest) -> Digest {
+    fn digest_with(&self, digest_of: impl Fn(&TableWriter) -> GroupDigest) -> Digest {
         Digest {
             state: self.state_digest(),
-            groups: self.tables.iter().map(|(id, writer)| (*id, of(writer))).collect(),
+            groups: self.tables.iter().map(|(id, writer)| (*id, digest_of(writer))).collect(),
         }
     }
 
@@ -395,13 +395,13 @@ impl Partition {
             self.add_group(group.clone());
             return Outcome::Defined;
         };
-        let known = &writer.table.definition;
-        if known == group {
+        let current = &writer.table.definition;
+        if current == group {
             return Outcome::Defined;
         }
-        if let Err(why) = group.follows(known) {
-            let name = known.full_name();
-            return refused(ErrorCode::Conflict, format!("{name} is at schema {}: {why}", known.schema_version));
+        if let Err(why) = group.follows(current) {
+            let name = current.full_name();
+            return refused(ErrorCode::Conflict, format!("{name} is at schema {}: {why}", current.schema_version));
         }
         let writer = self.tables.get_mut(&group.id).expect("it was there above");
         let (old_bytes, before) = (writer.table.replaced_bytes(), writer.definition_digest());
@@ -454,7 +454,7 @@ impl Partition {
         }
         // If existing rows predate some features, a late event can still set those. Per-value times must then be
         // recorded, whichever rule the entry was logged with.
-        let rule = if writer.knows_all() { rule } else { WriteRule::ByValue };
+        let rule = if writer.knows_all_features() { rule } else { WriteRule::ByValue };
         if rule == WriteRule::ByValue && writer.lacks_times(batch) {
             self.add_times(batch.group());
         }
@@ -543,7 +543,7 @@ impl Partition {
                     PublishedGroup {
                         digest: writer.digest.total(),
                         latest: writer.latest,
-                        known: writer.implicit_times.known,
+                        known_features: writer.implicit_times.known_features,
                         memory,
                     },
                 );

@@ -40,7 +40,7 @@ impl Partition {
         };
         let rows = writer.rows_of(import)?;
         let before = writer.definition_digest();
-        writer.adopt_known(import);
+        writer.adopt_implicit_times(import);
         self.definitions = self.definitions.wrapping_sub(before).wrapping_add(writer.definition_digest());
         if writer.lacks_times_of(import, &rows) {
             self.add_times(group);

@@ -52,7 +52,7 @@ impl Partition {
             round: Round { source: PartitionId(0), as_of: index },
             group,
             schema_version: writer.table.definition.schema_version,
-            known: rows.layout().known(),
+            known_features: rows.layout().known(),
             rows: match existing {
                 Existing::Merge | Existing::Keep => self.merged(writer, rows, existing, &mut counts)?,
                 Existing::Replace => rows.bytes().clone(),
@@ -72,7 +72,7 @@ impl Partition {
         counts: &mut RestoreCounts,
     ) -> Result<Bytes, DecodeError> {
         let (table, arena) = (&writer.table, self.ctx.arena.shared());
-        let layout = RowLayout::new(&table.definition, writer.implicit_times.known);
+        let layout = RowLayout::new(&table.definition, writer.implicit_times.known_features);
         let is_forgotten =
             |deleted_us: Option<i64>| deleted_us.is_some_and(|us| table.definition.forgets_delete(us, self.time_us));
         let mut encoder = ChunkWriter::new(table.definition.id, ChunkLayout::Ranges, 0);
@@ -108,8 +108,9 @@ impl Partition {
                     counts.superseded += is_live;
                     return Ok(());
                 }
-                let state =
-                    aggregates.as_ref().and_then(|of| self.combined(of, table.definition.id, [&existing, &restored]));
+                let state = aggregates
+                    .as_ref()
+                    .and_then(|layout| self.combined(layout, table.definition.id, [&existing, &restored]));
                 let (is_same, mut merged) = (existing == restored, existing.clone().merge(restored));
                 if let Some((state, value)) = state.zip(merged.values.last_mut()) {
                     value.cell = Cell::Value(state.into());

@@ -17,15 +17,15 @@ const ROWS_AT_ONCE: usize = 1_024;
 impl Partition {
     /// Sets partition time back to `time_us`. Later times in rows and tombstones become `time_us` too, or they would
     /// supersede every new write. If writers supply the event times, those of values are kept if they are at most
-    /// `legal_us` later.
-    pub(super) fn rewind(&mut self, index: LogIndex, time_us: i64, legal_us: i64) -> Result<(), ErrorBody> {
+    /// `future_us_max` later.
+    pub(super) fn rewind(&mut self, index: LogIndex, time_us: i64, future_us_max: i64) -> Result<(), ErrorBody> {
         if self.repartition.source_of.is_some() || self.repartition.sealed.is_some() {
             return Err(ErrorBody::new(ErrorCode::NotReady, "the partition is being split or merged"));
         }
         self.time_us = self.time_us.min(time_us);
         for id in Vec::from_iter(self.tables.keys().copied()) {
             let has_event_times = self.tables[&id].table.definition.event_time.is_some();
-            let latest_us = time_us.saturating_add(if has_event_times { legal_us } else { 0 });
+            let latest_us = time_us.saturating_add(if has_event_times { future_us_max } else { 0 });
             for rows in self.tables[&id].rows_after(time_us).chunks(ROWS_AT_ONCE) {
                 let rows = self.redated(&self.tables[&id], rows, [time_us, latest_us])?;
                 self.restore_rows(index, id, &rows, Existing::Replace)?;
@@ -44,7 +44,7 @@ impl Partition {
         [time_us, latest_us]: [i64; 2],
     ) -> Result<StoredRows, DecodeError> {
         let (table, arena) = (&writer.table, self.ctx.arena.shared());
-        let layout = RowLayout::new(&table.definition, writer.implicit_times.known);
+        let layout = RowLayout::new(&table.definition, writer.implicit_times.known_features);
         let mut encoder = ChunkWriter::new(table.definition.id, ChunkLayout::Ranges, 0);
         let (mut version, mut out) = (RowBuffer::default(), Vec::new());
         for &row in rows {
@@ -56,11 +56,11 @@ impl Partition {
             let redate = |_: &[u8], bytes: &[u8]| -> Result<(), DecodeError> {
                 let mut row = StoredRow::decode(bytes, &layout)?;
                 // A delete that was logged under the wrong time has usually taken its event time from there.
-                let keeps = latest_us > time_us && row.deleted_us <= Some(time_us);
+                let keeps_future = latest_us > time_us && row.deleted_us <= Some(time_us);
                 let events = row.values.iter_mut().filter_map(|value| value.event.as_mut()).chain([&mut row.event]);
-                let wrong = events.filter(|event| !keeps || event.0 > latest_us);
-                wrong.for_each(|event| *event = (*event).min((time_us, 0)));
-                if keeps {
+                let too_late = events.filter(|event| !keeps_future || event.0 > latest_us);
+                too_late.for_each(|event| *event = (*event).min((time_us, 0)));
+                if keeps_future {
                     row.event = row.values.iter().filter_map(|value| value.event).fold(row.event, Ord::max);
                 }
                 row.deleted_us = row.deleted_us.min(Some(time_us));

@@ -118,7 +118,7 @@ impl<'g> ReaderCache<'g> {
                 return None;
             }
             let plan =
-                self.plans.iter().position(|(known, _)| known.fingerprint == entry.fingerprint).unwrap_or_else(|| {
+                self.plans.iter().position(|(other, _)| other.fingerprint == entry.fingerprint).unwrap_or_else(|| {
                     self.plans.push((entry, 0));
                     self.plans.len() - 1
                 });

@@ -23,7 +23,7 @@ impl PartitionReader {
             for (sample, (feature, _)) in found.targets.iter_mut().zip(&probe.targets) {
                 let time_us = match *feature {
                     None => Some(row.event_time()),
-                    Some(at) if times.is_empty() => (at < published.known).then(|| row.event_time()),
+                    Some(at) if times.is_empty() => (at < published.known_features).then(|| row.event_time()),
                     Some(at) => value_time(&times, at, row.event_time()),
                 };
                 if let Some(time_us) = time_us.map(|us| us.min(limit_us)) {
@@ -50,7 +50,7 @@ impl PartitionReader {
             }
         }
         for (sample, (feature, _)) in found.targets.iter_mut().zip(&probe.targets) {
-            if feature.is_none_or(|at| table.plan.times.is_none() && at < published.known) {
+            if feature.is_none_or(|at| table.plan.times.is_none() && at < published.known_features) {
                 sample.newest_us = sample.newest_us.max(latest.event_us.map(|us| us.min(limit_us)));
             }
         }
@@ -61,10 +61,10 @@ impl PartitionReader {
 /// The event time of a value, unless it was never written.
 fn value_time(times: &[u8], feature: u16, row_us: i64) -> Option<i64> {
     let mut found = Some(row_us);
-    let known = visit_times(times, usize::from(u16::MAX), |event, run| {
+    let known_features = visit_times(times, usize::from(u16::MAX), |event, run| {
         if run.contains(&feature) {
             found = event.map(|(time_us, _)| time_us);
         }
     });
-    found.filter(|_| known.is_ok_and(|known| feature < known))
+    found.filter(|_| known_features.is_ok_and(|known_features| feature < known_features))
 }

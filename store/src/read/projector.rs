@@ -141,16 +141,16 @@ pub(crate) fn compiled(plan: &LayoutPlan, features: &[u16]) -> Rc<Projector> {
 impl ProjectorCache {
     fn compiled(&mut self, plan: &LayoutPlan, features: &[u16]) -> Rc<Projector> {
         let fingerprint = plan.fingerprint;
-        let is = |known: &&CacheEntry| known.fingerprint == fingerprint && known.features == features;
-        if let Some(known) = self.all.iter().find(is) {
-            return known.projector.clone();
+        let matches = |entry: &&CacheEntry| entry.fingerprint == fingerprint && entry.features == features;
+        if let Some(entry) = self.all.iter().find(matches) {
+            return entry.projector.clone();
         }
         let projector = Rc::new(Projector::new(plan, features));
-        let known = CacheEntry { fingerprint, features: features.to_vec(), projector: projector.clone() };
+        let entry = CacheEntry { fingerprint, features: features.to_vec(), projector: projector.clone() };
         if self.all.len() < CACHED_MAX {
-            self.all.push(known);
+            self.all.push(entry);
         } else {
-            self.all[self.oldest] = known;
+            self.all[self.oldest] = entry;
             self.oldest = (self.oldest + 1) % CACHED_MAX;
         }
         projector
@@ -288,15 +288,15 @@ impl Head {
 /// out.
 fn copies(plan: &LayoutPlan, stride: usize, pieces: &[Piece], done: usize) -> Vec<(usize, CopyList)> {
     let left = |piece: &Piece| {
-        let gone = done.saturating_sub(piece.to).min(piece.bytes);
-        let (from, to) = ((piece.from + gone) as u32, (piece.to + gone) as u32);
-        (piece.column_group, CopyRange { from, bytes: (piece.bytes - gone) as u32, to })
+        let skipped = done.saturating_sub(piece.to).min(piece.bytes);
+        let (from, to) = ((piece.from + skipped) as u32, (piece.to + skipped) as u32);
+        (piece.column_group, CopyRange { from, bytes: (piece.bytes - skipped) as u32, to })
     };
     let mut left: Vec<_> = pieces.iter().map(left).filter(|(_, copied)| copied.bytes > 0).collect();
     left.sort_by_key(|(column_group, _)| *column_group);
-    let of_column_group = |of: &[(usize, CopyRange)]| {
-        let column_group = of[0].0;
-        (column_group, CopyList::new(plan.strides[column_group], stride, of.iter().map(|(_, copied)| *copied)))
+    let of_column_group = |ranges: &[(usize, CopyRange)]| {
+        let column_group = ranges[0].0;
+        (column_group, CopyList::new(plan.strides[column_group], stride, ranges.iter().map(|(_, copied)| *copied)))
     };
     left.chunk_by(|one, next| one.0 == next.0).map(of_column_group).collect()
 }

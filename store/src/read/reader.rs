@@ -239,10 +239,10 @@ impl PartitionReader {
         for row in 0..batch.rows() {
             let key = batch.key(row);
             let hash = index_hash(shared.seed, key);
-            let is = |row| table.is_key(row, key, &shared.arena);
+            let is_key = |row| table.is_key(row, key, &shared.arena);
             let is_hydrating =
                 || table.mapped.as_ref().is_some_and(|mapped| matches!(mapped.lookup(hash, key), Ok(Lookup::Row(_))));
-            if index.segment(hash).find(hash, is).is_none() && !is_hydrating() {
+            if index.segment(hash).find(hash, is_key).is_none() && !is_hydrating() {
                 growth += row_bytes + key.len() as u64;
             }
             for (at, column) in batch.columns().iter().enumerate() {
@@ -257,8 +257,8 @@ impl PartitionReader {
             return Ok(());
         }
         let message = format!(
-            "the partition holds {used} of {limit} logical bytes and the batch may add {growth}: delete rows, raise the \
-             limit or add partitions; reads are not affected"
+            "the partition holds {used} of {limit} logical bytes and the batch may add {growth}: delete rows, raise \
+             the limit or add partitions; reads are not affected"
         );
         Err(ErrorBody::new(ErrorCode::TooLarge, message))
     }
@@ -371,10 +371,9 @@ fn read_under_one_schema(
     }
     for batch in &batches {
         let (number, mut block) = answer.block(&batch.projector.layout, batch.rows);
-        let keys =
-            batch.targets.iter().zip(&batch.sub_requests).flat_map(|(of, at)| {
-                (of.first_row..).zip(sources[*at].keys.iter()).map(move |(to, key)| (of, key, to))
-            });
+        let keys = batch.targets.iter().zip(&batch.sub_requests).flat_map(|(target, at)| {
+            (target.first_row..).zip(sources[*at].keys.iter()).map(move |(to, key)| (target, key, to))
+        });
         let failed = gather::gather(&batch.targets, keys, usize::MAX, &batch.projector, &mut block);
         block.finish();
         for &at in &batch.sub_requests {
@@ -422,7 +421,7 @@ impl<'a> ReadGuards<'a> {
             guards: readers.iter().map(|reader| reader.shared.epochs.pin(reader.preferred_slot)).collect(),
             shared: sources
                 .iter()
-                .map(|of| readers.partition_point(|reader| address(reader) < address(of.reader)))
+                .map(|source| readers.partition_point(|reader| address(reader) < address(source.reader)))
                 .collect(),
         }
     }
@@ -469,8 +468,8 @@ impl SubRequestSource<'_> {
         Ok(applied)
     }
 
-    /// Validates the sub-request and returns its table. `last_checked` caches a table that the projection has already been
-    /// checked against.
+    /// Validates the sub-request and returns its table. `last_checked` caches a table that the projection has already
+    /// been checked against.
     fn table<'g>(
         &'g self,
         projection: &Projection,
@@ -550,8 +549,8 @@ impl<'g> PlanBatch<'g> {
         sub_requests: usize,
     ) -> &'a mut Self {
         let fingerprint = entry.fingerprint;
-        let known = batches.iter().position(|batch| batch.fingerprint == fingerprint);
-        let at = known.unwrap_or_else(|| {
+        let existing = batches.iter().position(|batch| batch.fingerprint == fingerprint);
+        let at = existing.unwrap_or_else(|| {
             let projector = projector::compiled(&entry.table.plan, &projection.features);
             // The first plan usually covers all sub-requests.
             let room = if batches.is_empty() { sub_requests } else { 0 };

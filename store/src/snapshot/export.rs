@@ -53,7 +53,7 @@ pub struct Export {
 
 struct GroupRows {
     table: Arc<Table>,
-    known: u16,
+    known_features: u16,
     /// `None` after the last row.
     rows: Option<SortedRows>,
     row: ChunkWriter,
@@ -86,7 +86,7 @@ impl Partition {
             };
             groups.extend(rows.map(|rows| GroupRows {
                 table: writer.table.clone(),
-                known: writer.implicit_times.known,
+                known_features: writer.implicit_times.known_features,
                 rows: Some(rows),
                 row: ChunkWriter::new(*id, ChunkLayout::Ranges, 0),
                 pieces: vec![Vec::new(); targets.len()],
@@ -96,7 +96,7 @@ impl Partition {
         let (round, token) = (Round { source, as_of: self.applied }, self.ctx.begin_snapshot());
         Export {
             round,
-            sessions: self.sessions.numbers(),
+            sessions: self.sessions.ids(),
             targets,
             groups,
             _guard: self.shared.epochs.pin_owned(),
@@ -145,7 +145,7 @@ impl GroupRows {
                 Some(more) => work += more,
                 None => self.rows = None,
             }
-            if let Some((target, full)) = self.sort_row(targets) {
+            if let Some((target, full)) = self.route_row(targets) {
                 return Ok(Some(self.part(round, target, full)));
             }
         }
@@ -156,7 +156,7 @@ impl GroupRows {
 
     /// Adds the row just encoded, if any, to the pending rows of its target. If it does not fit there, returns the
     /// target and its pending rows, and starts a new buffer with this row.
-    fn sort_row(&mut self, targets: &[RangeInclusive<u64>]) -> Option<(usize, Vec<u8>)> {
+    fn route_row(&mut self, targets: &[RangeInclusive<u64>]) -> Option<(usize, Vec<u8>)> {
         let Table { definition, key_types, .. } = &*self.table;
         self.row.take_row(|key, row| {
             let prefix = key_prefix(key_types, key, usize::from(definition.entity.partition_by));
@@ -172,6 +172,7 @@ impl GroupRows {
 
     fn part(&self, round: Round, target: usize, rows: Vec<u8>) -> ExportPart {
         let FeatureGroup { id: group, schema_version, .. } = self.table.definition;
-        ExportPart::Rows(target, Import { round, group, schema_version, known: self.known, rows: rows.into() })
+        let import = Import { round, group, schema_version, known_features: self.known_features, rows: rows.into() };
+        ExportPart::Rows(target, import)
     }
 }

@@ -123,9 +123,9 @@ impl LiveRows {
             rows = self.buckets.pop()?;
         }
         rows.sort_unstable_by_key(|(hash, _)| !hash);
-        for alike in rows.chunk_by_mut(|one, next| one.0 == next.0).filter(|alike| alike.len() > 1) {
-            alike.sort_by_cached_key(|(_, row)| self.table.with_key(*row, &self.arena, <[u8]>::to_vec));
-            alike.reverse();
+        for same_hash in rows.chunk_by_mut(|one, next| one.0 == next.0).filter(|same_hash| same_hash.len() > 1) {
+            same_hash.sort_by_cached_key(|(_, row)| self.table.with_key(*row, &self.arena, <[u8]>::to_vec));
+            same_hash.reverse();
         }
         rows.iter().rev().take(AHEAD).for_each(|(_, row)| self.table.prefetch_row(*row));
         self.current = rows;

@@ -67,13 +67,13 @@ impl SortedRows {
         let next = self.live.peek().filter(|(hash, _)| *hash <= last_hash);
         let LiveRows { table, arena, .. } = &self.live;
         // If both sources have a key, the row in memory is the newer one.
-        let beside_live = |hash: u64, key: &[u8]| match next {
+        let compare_with_live = |hash: u64, key: &[u8]| match next {
             Some((live, row)) => hash.cmp(&live).then_with(|| table.with_key(row, arena, |live| key.cmp(live))),
             None => Ordering::Less,
         };
         if let Some((mapped, cursor)) = &mut self.mapped
             && let Some((hash, row)) = cursor.peek(mapped)?.filter(|(hash, _)| *hash <= last_hash)
-            && let order @ (Ordering::Less | Ordering::Equal) = beside_live(hash, row.key)
+            && let order @ (Ordering::Less | Ordering::Equal) = compare_with_live(hash, row.key)
         {
             if order.is_lt() && !row.is_removed() {
                 row.lay_out(&table.plan, &mut self.version)?;
@@ -83,7 +83,7 @@ impl SortedRows {
             return Ok(Some(MAPPED_ROW_WORK));
         }
         if let Some((hash, key)) = self.removed.peek()
-            && let order @ (Ordering::Less | Ordering::Equal) = beside_live(hash, key)
+            && let order @ (Ordering::Less | Ordering::Equal) = compare_with_live(hash, key)
         {
             if order.is_lt() {
                 out.put_removed(hash, key);

@@ -67,7 +67,7 @@ impl Partition {
                 bookmark = (examined == PAGE_ROWS || out.len() >= PAGE_BYTES).then(|| key.to_vec());
             });
         }
-        let layout = RowLayout::new(&writer.table.definition, writer.implicit_times.known);
+        let layout = RowLayout::new(&writer.table.definition, writer.implicit_times.known_features);
         Ok(Some(Scanned { rows: StoredRows::new(layout, out.into()).expect("each row has its length"), bookmark }))
     }
 
@@ -106,7 +106,7 @@ impl Partition {
                 break;
             }
         }
-        let layout = RowLayout::new(&writer.table.definition, writer.implicit_times.known);
+        let layout = RowLayout::new(&writer.table.definition, writer.implicit_times.known_features);
         Ok(Some(Scanned { rows: StoredRows::new(layout, out.into()).expect("each row has its length"), bookmark }))
     }
 
@@ -128,7 +128,7 @@ impl Partition {
         rows.skip_to(first_hash)?;
 
         let mut encoder = ChunkWriter::new(group, ChunkLayout::Ranges, 0);
-        let layout = RowLayout::new(&writer.table.definition, writer.implicit_times.known);
+        let layout = RowLayout::new(&writer.table.definition, writer.implicit_times.known_features);
         let (mut examined, mut bytes, mut last, mut next) = (0, 0, None, None);
         while next.is_none() && rows.step(u64::MAX, &mut encoder)?.is_some() {
             encoder.take_row(|key, row| {

@@ -64,11 +64,11 @@ impl Partition {
     }
 
     /// Like [`Self::snapshot`], but reuses the unchanged chunks of `base`, an earlier snapshot of this partition.
-    pub fn snapshot_over(&self, base: Option<&SnapshotBase>) -> SnapshotSource {
+    pub fn snapshot_reusing(&self, base: Option<&SnapshotBase>) -> SnapshotSource {
         SnapshotSource::new(self, base, ChunkLayout::Ranges)
     }
 
-    /// Like [`Self::snapshot_over`], but in format 4, whose cost is proportional to the changes. Rows written or
+    /// Like [`Self::snapshot_reusing`], but in format 4, whose cost is proportional to the changes. Rows written or
     /// removed since `base` form a delta over its chunks. Deltas are occasionally merged with each other or with the
     /// base. This call scans one byte per row of each changed feature group.
     pub fn snapshot_with_deltas(&self, base: Option<&SnapshotBase>) -> SnapshotSource {
@@ -91,9 +91,9 @@ impl SnapshotSource {
         let (mut head, mut groups) = (VecDeque::from([chunk(ChunkKind::Header, header)]), VecDeque::new());
         for (id, writer) in &partition.tables {
             // Dirty tracking restarts at each schema change, so a base that it covers has the current definition.
-            let alike =
+            let reusable =
                 base.filter(|base| layout == ChunkLayout::Runs && base.applied >= writer.dirty_rows.known_after());
-            head.push_back(match alike.and_then(|base| base.definition(*id)) {
+            head.push_back(match reusable.and_then(|base| base.definition(*id)) {
                 Some(position) => SnapshotPart::Kept(position),
                 None => chunk(ChunkKind::Definition, writer.table.definition.to_bytes()),
             });

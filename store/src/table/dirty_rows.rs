@@ -135,10 +135,10 @@ impl DirtyRows {
         if bytes.is_empty() {
             return;
         }
-        let room = REMOVED_BYTES_MIN + rows_left as usize / 12 * (bytes.len() / count);
+        let bytes_max = REMOVED_BYTES_MIN + rows_left as usize / 12 * (bytes.len() / count);
         self.removed_bytes += bytes.len();
         self.removed.push_back((index, bytes.into_boxed_slice().into()));
-        while self.removed_bytes + self.removed.len() * size_of::<(LogIndex, Bytes)>() > room {
+        while self.removed_bytes + self.removed.len() * size_of::<(LogIndex, Bytes)>() > bytes_max {
             let (index, keys) = self.removed.pop_front().expect("what takes room is in the list");
             self.removed_bytes -= keys.len();
             self.known_after = index;

@@ -88,9 +88,9 @@ impl TableWriter {
     pub fn hydrate_keys(&mut self, ctx: &mut WriteContext, keys: &[&[u8]]) -> Result<(), RestoreError> {
         let Some(mut hydration) = self.hydration.take() else { return Ok(()) };
         self.memory_changed = true;
-        let taken = keys.chunks(KEYS_AT_ONCE).try_for_each(|keys| self.hydrate_touched(ctx, &mut hydration, keys));
+        let result = keys.chunks(KEYS_AT_ONCE).try_for_each(|keys| self.hydrate_touched(ctx, &mut hydration, keys));
         self.hydration = Some(hydration);
-        taken
+        result
     }
 
     fn hydrate_touched(

@@ -116,6 +116,6 @@ pub(crate) struct PublishedGroup {
     pub digest: u128,
     pub latest: LatestWrites,
     /// In rows without per-value times, the features from this number on were never written.
-    pub known: u16,
+    pub known_features: u16,
     pub memory: MemoryReport,
 }

@@ -21,7 +21,7 @@ use super::mapped::MappedRows;
 use super::shared::{LatestWrites, SharedState};
 use crate::command::sweep::Sweep;
 use crate::format::row::EncodedRow;
-use crate::format::trailer::{GroupSummary, KNOWS_ALL, depth_of};
+use crate::format::trailer::{ALL_FEATURES, GroupSummary, depth_of};
 use crate::index::index_hash;
 use crate::index::writer::{IndexEntry, IndexWriter, Rehash};
 use crate::layout::digest::{GroupDigest, Scratch, definition_digest, range_of, row_digest};
@@ -50,7 +50,7 @@ pub(crate) struct TableWriter {
     rows: u64,
     tombstones: u64,
     /// The number of rows that store per-value event times.
-    timed: u64,
+    timed_rows: u64,
     /// The total length of keys and variable-length values.
     variable_bytes: u64,
     /// The total size of the arena slots that hold them.
@@ -87,7 +87,7 @@ impl TableWriter {
             row_allocator: SlotAllocator::default(),
             rows: 0,
             tombstones: 0,
-            timed: 0,
+            timed_rows: 0,
             variable_bytes: 0,
             arena_bytes: 0,
             dictionaries: Vec::new(),
@@ -116,11 +116,11 @@ impl TableWriter {
     /// depend on their number.
     pub fn extend(&mut self, definition: FeatureGroup, index: LogIndex, rule: WriteRule) {
         self.memory_changed = true;
-        let known = match self.rows == 0 || (rule == WriteRule::ByRow && self.knows_all()) {
+        let known_features = match self.rows == 0 || (rule == WriteRule::ByRow && self.knows_all_features()) {
             true => definition.features.len() as u16,
-            false => self.implicit_times.known,
+            false => self.implicit_times.known_features,
         };
-        self.implicit_times = ImplicitTimes::new(&definition, known);
+        self.implicit_times = ImplicitTimes::new(&definition, known_features);
         self.table = Arc::new(self.table.extended(definition, self.row_allocator.end()));
         self.add_dictionaries();
         // The snapshot encoding of every row has changed.
@@ -141,13 +141,13 @@ impl TableWriter {
     }
 
     /// Whether rows without per-value times were written with all current features.
-    pub fn knows_all(&self) -> bool {
-        usize::from(self.implicit_times.known) == self.table.definition.features.len()
+    pub fn knows_all_features(&self) -> bool {
+        usize::from(self.implicit_times.known_features) == self.table.definition.features.len()
     }
 
     /// The hash of the definition and of the implicit event times.
     pub fn definition_digest(&self) -> u128 {
-        definition_digest(&self.table.definition, self.implicit_times.known)
+        definition_digest(&self.table.definition, self.implicit_times.known_features)
     }
 
     fn add_dictionaries(&mut self) {
@@ -165,8 +165,8 @@ impl TableWriter {
         let rows = summary.rows.saturating_add(summary.tombstones).min(mapped.rows_max());
         self.index.presize(rows, &mut ctx.garbage);
         let features = self.table.definition.features.len() as u16;
-        self.implicit_times = ImplicitTimes::new(&self.table.definition, summary.known.min(features));
-        if summary.timed > 0 {
+        self.implicit_times = ImplicitTimes::new(&self.table.definition, summary.known_features.min(features));
+        if summary.timed_rows > 0 {
             self.add_times();
         }
         let mapped = (mapped.len() > 0).then(|| Arc::new(mapped));
@@ -175,7 +175,7 @@ impl TableWriter {
         self.memory_changed = true;
         self.digest = summary.digest.clone();
         (self.rows, self.tombstones, self.variable_bytes) = (summary.rows, summary.tombstones, summary.variable_bytes);
-        self.timed = summary.timed;
+        self.timed_rows = summary.timed_rows;
         self.reset_dirty_tracking(index);
     }
 
@@ -185,9 +185,9 @@ impl TableWriter {
         self.memory_changed = true;
         let table = self.table.clone();
         for loc in &table.plan.variable {
-            if let Some(here) = version.reference(&table.plan, loc) {
-                let there = self.put_value(ctx, loc.dictionary, row.value(here)).0.to_le_bytes();
-                version.put(&table.plan, loc, Some(&there));
+            if let Some(encoded) = version.reference(&table.plan, loc) {
+                let stored = self.put_value(ctx, loc.dictionary, row.value(encoded)).0.to_le_bytes();
+                version.put(&table.plan, loc, Some(&stored));
             }
         }
         std::mem::swap(&mut self.new, version);
@@ -204,8 +204,8 @@ impl TableWriter {
             rows: self.rows,
             tombstones: self.tombstones,
             variable_bytes: self.variable_bytes,
-            timed: self.timed,
-            known: if self.knows_all() { KNOWS_ALL } else { self.implicit_times.known },
+            timed_rows: self.timed_rows,
+            known_features: if self.knows_all_features() { ALL_FEATURES } else { self.implicit_times.known_features },
             depth: depth_of(self.logical_bytes()),
             chunks: Vec::new(),
             runs: Vec::new(),
@@ -341,18 +341,18 @@ impl TableWriter {
         let digest = row_digest(table.definition.id, key, version, plan, arena, &mut self.scratch);
         let bytes = (key.len() + version.references(plan).map(ArenaRef::len).sum::<usize>()) as u64;
         let count = if version.tombstone(plan).is_some() { &mut self.tombstones } else { &mut self.rows };
-        let timed = u64::from(version.times(plan).is_some());
+        let timed_rows = u64::from(version.times(plan).is_some());
         match side {
             Side::Old => {
                 self.digest.subtract(range, digest);
                 self.variable_bytes -= bytes;
-                self.timed -= timed;
+                self.timed_rows -= timed_rows;
                 *count -= 1;
             }
             Side::New => {
                 self.digest.add(range, digest);
                 self.variable_bytes += bytes;
-                self.timed += timed;
+                self.timed_rows += timed_rows;
                 *count += 1;
             }
         }
@@ -603,7 +603,7 @@ impl TableWriter {
         self.index.check(|row| self.table.with_key(row, arena, |key| index_hash(ctx.seed, key)), garbage);
         let mut row_numbers: Vec<u32> = self.index.rows().collect();
         self.dirty_rows.check(&row_numbers);
-        let (mut rows, mut tombstones, mut timed, mut variable, others) = (0, 0, 0, 0, live.len());
+        let (mut rows, mut tombstones, mut timed_rows, mut variable, others) = (0, 0, 0, 0, live.len());
         let mut users: Vec<BTreeMap<ArenaRef, u32>> = vec![BTreeMap::new(); self.dictionaries.len()];
         let mut version = RowBuffer::default();
         for &row in &row_numbers {
@@ -612,7 +612,7 @@ impl TableWriter {
                 None => rows += 1,
                 Some(_) => tombstones += 1,
             }
-            timed += u64::from(version.times(plan).is_some());
+            timed_rows += u64::from(version.times(plan).is_some());
             let mut key = Vec::new();
             version.key(plan, arena, &mut key);
             variable += (key.len() + version.references(plan).map(ArenaRef::len).sum::<usize>()) as u64;
@@ -635,12 +635,12 @@ impl TableWriter {
             variable += (row.key.len() + bytes) as u64;
             let count = if row.is_tombstone() { &mut tombstones } else { &mut rows };
             *count += 1;
-            timed += u64::from(row.has_times());
+            timed_rows += u64::from(row.has_times());
             mapped += 1;
         });
         assert_eq!(mapped, self.hydration.as_deref().map_or(0, Hydration::left), "rows that are not in memory");
         assert_eq!((rows, tombstones, variable), (self.rows, self.tombstones, self.variable_bytes), "counts");
-        assert_eq!(timed, self.timed, "rows that say when their values were written");
+        assert_eq!(timed_rows, self.timed_rows, "rows that say when their values were written");
         let slots: usize = live[others..].iter().map(|reference| reference.slot_bytes()).sum();
         assert_eq!(slots as u64, self.arena_bytes, "bytes in the arena");
         assert!(self.memory_changed || self.accounted == self.memory(), "what changes is accounted for");

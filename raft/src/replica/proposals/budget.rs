@@ -90,8 +90,8 @@ impl GroupBudget {
     }
 
     /// Waits for up to `limit` until this group may wake.
-    pub(crate) async fn wake(&self, limit: Duration) -> Result<WakePermit, ErrorBody> {
-        let permit = stoa_env::timeout(limit, self.node.waking.clone().acquire_owned()).await;
+    pub(crate) async fn wake(&self, timeout: Duration) -> Result<WakePermit, ErrorBody> {
+        let permit = stoa_env::timeout(timeout, self.node.waking.clone().acquire_owned()).await;
         permit.ok().and_then(Result::ok).ok_or_else(|| {
             let message = format!(
                 "partition {} is quiescent and many other partitions are waiting to wake; retry the request",

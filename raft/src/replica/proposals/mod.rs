@@ -26,7 +26,7 @@ use crate::machine::partition::partition_entry;
 use crate::replica::Replica;
 
 /// How long Raft may take to report why it has dropped a proposal.
-const STOP_LIMIT: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of one write of a log entry.
 #[derive(Debug)]
@@ -41,8 +41,8 @@ pub struct Proposed {
 impl Replica {
     /// Proposes a command, and waits until this replica has applied it as the leader. After the error `OutcomeUnknown`,
     /// the command may or may not take effect. After any other error, it does not.
-    pub async fn propose(&self, command: Bytes, limit: Duration) -> Result<Reply, ErrorBody> {
-        self.propose_behind(None, command, limit).await
+    pub async fn propose(&self, command: Bytes, timeout: Duration) -> Result<Reply, ErrorBody> {
+        self.propose_behind(None, command, timeout).await
     }
 
     /// Like [`propose`](Self::propose), with another command before it, usually in the same round trip and sync. The
@@ -51,9 +51,9 @@ impl Replica {
         &self,
         first: Option<Bytes>,
         command: Bytes,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Reply, ErrorBody> {
-        Ok(self.enqueue(Content::Encoded { first, command }, limit).await?.reply)
+        Ok(self.enqueue(Content::Encoded { first, command }, timeout).await?.reply)
     }
 
     /// Like [`propose_behind`](Self::propose_behind), for a write that may share its entry with others. `metadata` is
@@ -63,38 +63,39 @@ impl Replica {
         first: Option<Bytes>,
         write: Command,
         metadata: &ClusterMetadata,
-        limit: Duration,
+        timeout: Duration,
     ) -> impl Future<Output = Result<Proposed, ErrorBody>> {
         let proposal =
             match first.is_none() && metadata.cluster_version >= PACKING_VERSION && Pack::is_candidate(&write) {
                 true => Content::Writes(Box::new(write), metadata.map.version),
                 false => Content::Encoded { first, command: partition_entry(write, metadata.cluster_version) },
             };
-        self.enqueue(proposal, limit)
+        self.enqueue(proposal, timeout)
     }
 
-    async fn enqueue(&self, proposal: Content<Box<Command>>, limit: Duration) -> Result<Proposed, ErrorBody> {
+    async fn enqueue(&self, proposal: Content<Box<Command>>, timeout: Duration) -> Result<Proposed, ErrorBody> {
         self.check_running()?;
         let (first_bytes, bytes) = match &proposal {
             Content::Encoded { first, command } => (first.as_ref().map(Bytes::len), command.len()),
             Content::Writes(write, _) => (None, write.write_bytes()),
         };
         let _permits = (first_bytes.map(|bytes| self.budget.admit(bytes)).transpose()?, self.budget.admit(bytes)?);
-        let (limit, waking) = self.prepare_proposal(limit).await?;
-        let end = self.context.clock.boot().plus(limit);
+        let (timeout, waking) = self.prepare_proposal(timeout).await?;
+        let deadline = self.context.clock.boot().plus(timeout);
         let (caller, result) = oneshot::channel();
         let ticket = self.proposals.push(proposal, caller);
-        let (code, step) = match self.while_waking(waking, stoa_env::timeout(limit, result)).await {
+        let (code, step) = match self.while_waking(waking, stoa_env::timeout(timeout, result)).await {
             // Timers stop while a machine is suspended. After the deadline, the voters' acknowledgements may no longer
             // hold.
-            Ok(Ok(result)) if result.is_err() || self.context.clock.boot() <= end => return result,
+            Ok(Ok(result)) if result.is_err() || self.context.clock.boot() <= deadline => return result,
             Ok(Err(_dropped)) => {
-                Box::pin(self.wait_until(STOP_LIMIT, || self.fatal_error().is_some())).await;
+                Box::pin(self.wait_until(STOP_TIMEOUT, || self.fatal_error().is_some())).await;
                 return Err(self.halt(self.fatal_error().unwrap_or_else(|| "its Raft core has stopped".into())));
             }
             _ if ticket.withdraw() => (ErrorCode::NoQuorum, "proposed"),
             _ => (ErrorCode::OutcomeUnknown, "confirmed"),
         };
-        Err(ErrorBody::new(code, format!("partition {}: the write was not {step} within {limit:?}", self.partition())))
+        let message = format!("partition {}: the write was not {step} within {timeout:?}", self.partition());
+        Err(ErrorBody::new(code, message))
     }
 }

@@ -137,11 +137,15 @@ impl Replica {
     }
 
     /// Makes sure that the leader has a lease, without which openraft rejects proposals. A leader that was quiescent
-    /// needs one round trip for that. Returns the remainder of `limit`, and the wake permit if one was needed.
-    pub(crate) async fn prepare_proposal(&self, limit: Duration) -> Result<(Duration, Option<WakePermit>), ErrorBody> {
+    /// needs one round trip for that. Returns the remainder of `timeout`, and the wake permit if one was needed.
+    pub(crate) async fn prepare_proposal(
+        &self,
+        timeout: Duration,
+    ) -> Result<(Duration, Option<WakePermit>), ErrorBody> {
         let (lease, began) = (self.timing.lease(), self.context.clock.boot());
-        let left = || limit.saturating_sub(self.context.clock.boot().since(began));
-        if self.proposal_gate.try_read().is_err() && stoa_env::timeout(limit, self.proposal_gate.read()).await.is_err()
+        let left = || timeout.saturating_sub(self.context.clock.boot().since(began));
+        if self.proposal_gate.try_read().is_err()
+            && stoa_env::timeout(timeout, self.proposal_gate.read()).await.is_err()
         {
             let message = format!(
                 "partition {}: the leader is transferring leadership or waiting to wake from quiescence",
@@ -170,7 +174,7 @@ impl Replica {
 
     /// A quiescent leader waits for a wake permit, or until something else wakes it. The metadata group needs no
     /// permit.
-    async fn wait_to_wake(&self, limit: Duration) -> Result<Option<WakePermit>, ErrorBody> {
+    async fn wait_to_wake(&self, timeout: Duration) -> Result<Option<WakePermit>, ErrorBody> {
         let woken = self.woken.notified();
         if !self.is_quiescent() || !self.is_leader() || self.partition() == METADATA_PARTITION {
             return Ok(None);
@@ -179,7 +183,7 @@ impl Replica {
         let _closed = self.proposal_gate.try_write();
         tokio::select! {
             biased;
-            permit = self.budget.wake(limit) => permit.map(Some),
+            permit = self.budget.wake(timeout) => permit.map(Some),
             () = woken => Ok(None),
         }
     }
@@ -249,8 +253,8 @@ impl Replica {
     /// Whether this replica is a voter, by the same rule that openraft applies before it campaigns.
     fn may_vote(&self) -> bool {
         let metrics = self.metrics();
-        let known = [&metrics.membership_config, &metrics.committed_membership_config];
-        known.iter().flat_map(|stored| stored.get_joint_config()).any(|voters| voters.contains(&self.id().0))
+        let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
+        memberships.iter().flat_map(|stored| stored.get_joint_config()).any(|voters| voters.contains(&self.id().0))
     }
 
     fn idle_group(&self) -> Option<IdleGroup> {

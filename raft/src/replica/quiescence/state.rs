@@ -112,7 +112,7 @@ impl Quiescence {
         if let Some((Mode::Leader, _)) = self.state {
             self.woke_at = Some(now);
             self.is_rarely_woken =
-                self.confirmed.is_some_and(|at| at.since(self.quiesced_at) >= self.timing.rest_after());
+                self.confirmed.is_some_and(|at| at.since(self.quiesced_at) >= self.timing.quiesce_after());
         }
         (self.state, self.since) = (None, now);
     }
@@ -140,7 +140,7 @@ impl Quiescence {
         let idle_min = match (quiesces_early, self.skips_heartbeats) {
             (_, true) => self.timing.tick() / 4,
             (true, _) => self.timing.tick() / 2,
-            _ => self.timing.rest_after(),
+            _ => self.timing.quiesce_after(),
         };
         self.skips_heartbeats &= self.woke_at.is_some_and(|woke_at| now.since(woke_at) < idle_min);
         let first = if quiesces_early && self.waiting == 0 { Mode::Leader } else { Mode::Quiescing };

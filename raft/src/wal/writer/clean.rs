@@ -39,13 +39,13 @@ impl Writer {
     /// segments are at most half live. Segment preambles do not count as freed, because the segment that receives the
     /// copies has one too.
     pub(super) fn wants_cleaning(&self) -> bool {
-        if self.segment_to_rewrite().is_some_and(|id| id < self.pinned_from() && !self.lacks_reserve()) {
+        if self.segment_to_rewrite().is_some_and(|id| id < self.first_pinned_segment() && !self.lacks_reserve()) {
             return true;
         }
         if !self.is_low_on_space() {
             return false;
         }
-        let first_pinned = self.pinned_from();
+        let first_pinned = self.first_pinned_segment();
         let older = self.segments.iter().take(self.segments.len() - 1).take_while(|segment| segment.id < first_pinned);
         let (mut moved, mut freed) = (0, 0);
         for segment in older {

@@ -158,7 +158,7 @@ pub(crate) async fn send_heartbeats(replicas: Arc<Replicas>) {
             }
             let is_overloaded = last.is_overloaded() || tally.is_overloaded();
             replicas.ctx.env.batcher.set_extra_timeout(if is_overloaded {
-                timing.crowd_slack()
+                timing.overload_timeout_extension()
             } else {
                 Duration::ZERO
             });

@@ -57,7 +57,7 @@ type TimesKey = (EventStamp, KeyState, Option<EventStamp>, Option<ArenaRef>);
 impl<'a> IncomingBatch<'a> {
     fn new(plan: &LayoutPlan, implicit: &ImplicitTimes, batch: &'a RowBatch, rule: WriteRule, time_us: i64) -> Self {
         let supplied = supplied_features(batch, implicit);
-        let times_of_full_write = supplied.contain(&implicit.live).then(|| {
+        let times_of_full_write = supplied.contains_all(&implicit.live).then(|| {
             let mut times = Vec::new();
             ValueTimes::of_one_event().write(implicit, &mut times);
             times
@@ -79,7 +79,7 @@ pub(super) type Retired = Vec<(usize, ArenaRef)>;
 impl TableWriter {
     /// Whether the batch may need per-value event times, and the table has no column group for them yet.
     pub fn lacks_times(&self, batch: &RowBatch) -> bool {
-        let is_partial = || !supplied_features(batch, &self.implicit_times).contain(&self.implicit_times.live);
+        let is_partial = || !supplied_features(batch, &self.implicit_times).contains_all(&self.implicit_times.live);
         let updates = || (0..batch.rows()).any(|row| batch.op(row) == RowOp::Upsert);
         self.table.plan.times.is_none() && (!self.implicit_times.covers_all_features() || (is_partial() && updates()))
     }

@@ -16,8 +16,8 @@ impl TableWriter {
     /// Parses the rows of an import, which must use this table's schema.
     pub fn rows_of<'i>(&self, import: &'i Import) -> Result<Vec<EncodedRow<'i>>, DecodeError> {
         let features = self.table.definition.features.len();
-        if usize::from(import.known) > features {
-            return Err(DecodeError::invalid("the feature count of imported rows", import.known, features));
+        if usize::from(import.known_features) > features {
+            return Err(DecodeError::invalid("the feature count of imported rows", import.known_features, features));
         }
         let (mut input, mut rows) = (Reader::new(&import.rows), Vec::new());
         while input.left() > 0 {
@@ -33,9 +33,9 @@ impl TableWriter {
     /// If the table is empty, adopts the import's [`ImplicitTimes`]: the number of features that a row without
     /// per-value event times was written with. If the two numbers differed, every imported row would need per-value
     /// times.
-    pub fn adopt_known(&mut self, import: &Import) {
+    pub fn adopt_implicit_times(&mut self, import: &Import) {
         if self.rows + self.tombstones == 0 {
-            self.implicit_times = ImplicitTimes::new(&self.table.definition, import.known);
+            self.implicit_times = ImplicitTimes::new(&self.table.definition, import.known_features);
             self.memory_changed = true;
         }
     }
@@ -43,7 +43,7 @@ impl TableWriter {
     /// Whether these rows may need per-value event times, and the table has no column group for them yet.
     pub fn lacks_times_of(&self, import: &Import, rows: &[EncodedRow<'_>]) -> bool {
         self.table.plan.times.is_none()
-            && (import.known != self.implicit_times.known || rows.iter().any(EncodedRow::has_times))
+            && (import.known_features != self.implicit_times.known_features || rows.iter().any(EncodedRow::has_times))
     }
 
     /// Replaces the existing rows with the imported ones. Stops at the first malformed row.
@@ -56,10 +56,10 @@ impl TableWriter {
         self.dirty_ranges.refine(depth_of(self.logical_bytes()));
         self.dirty_rows.begin_write(index, ctx.generation);
         self.memory_changed = true;
-        let theirs = ImplicitTimes::new(&self.table.definition, import.known);
+        let source_times = ImplicitTimes::new(&self.table.definition, import.known_features);
         for row in rows {
             let hash = index_hash(ctx.seed, row.key);
-            self.import_row(ctx, *row, hash, &theirs)?;
+            self.import_row(ctx, *row, hash, &source_times)?;
             self.dirty_ranges.mark(hash, index);
         }
         Ok(())
@@ -71,22 +71,22 @@ impl TableWriter {
         ctx: &mut WriteContext,
         row: EncodedRow<'_>,
         hash: u64,
-        theirs: &ImplicitTimes,
+        source_times: &ImplicitTimes,
     ) -> Result<(), DecodeError> {
         let table = self.table.clone();
         let plan = &table.plan;
         row.lay_out(plan, &mut self.new)?;
         plan.times.iter().for_each(|loc| self.new.put(plan, loc, None));
         for loc in &plan.variable {
-            if let Some(here) = self.new.reference(plan, loc) {
-                let there = self.put_value(ctx, loc.dictionary, row.value(here)).0.to_le_bytes();
-                self.new.put(plan, loc, Some(&there));
+            if let Some(encoded) = self.new.reference(plan, loc) {
+                let stored = self.put_value(ctx, loc.dictionary, row.value(encoded)).0.to_le_bytes();
+                self.new.put(plan, loc, Some(&stored));
             }
         }
-        if theirs.known == self.implicit_times.known || row.is_tombstone() {
+        if source_times.known_features == self.implicit_times.known_features || row.is_tombstone() {
             row.times().clone_into(&mut self.times);
         } else {
-            ValueTimes::read(row.times(), theirs).write(&self.implicit_times, &mut self.times);
+            ValueTimes::read(row.times(), source_times).write(&self.implicit_times, &mut self.times);
         }
         self.set_times(ctx, plan);
         let found = self.index.find(hash, |existing| table.is_key(existing, row.key, ctx.arena.shared()));
