@@ -10,7 +10,7 @@ use crate::model::item_kind::ItemKind;
 use crate::model::source::{Deletes, RecordFormat, SourceDefinition};
 use crate::options::extension::{Extension, Extensions};
 use crate::values::types::FeatureType as T;
-use crate::wire::codec::{DecodeError, Reader, Wire, check_column_name};
+use crate::wire::codec::{DecodeError, check_column_name};
 use crate::wire::versions::STREAMS_VERSION;
 
 /// Maximum number of elements in an exploded array. All rows of a record are in memory together.

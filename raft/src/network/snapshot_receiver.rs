@@ -42,9 +42,31 @@ pub(crate) struct SnapshotReceiver {
     snapshots: SnapshotStore,
     log: GroupLog,
     slot: Arc<Mutex<Option<Transfer>>>,
-    /// Limits the number of concurrent requests.
+    requests: RequestLimit,
+}
+
+/// Limits the number of concurrent requests.
+struct RequestLimit {
     permits: Arc<Semaphore>,
-    requests: Gauge,
+    gauge: Gauge,
+}
+
+/// Counts one request until it is dropped.
+// The fields are never read. They drop in order, so the gauge is decremented before the permit is released.
+struct RequestPermit(#[allow(dead_code)] (GaugeGuard, OwnedSemaphorePermit));
+
+impl RequestLimit {
+    fn new(bounds: &Bounds) -> Self {
+        let gauge = bounds.gauge("calls of snapshot transfers of a group", REQUESTS_MAX as u64);
+        Self { permits: Arc::new(Semaphore::new(REQUESTS_MAX)), gauge }
+    }
+
+    fn enter(&self) -> Result<RequestPermit, String> {
+        let refused =
+            |_| format!("{REQUESTS_MAX} snapshot transfer requests are already in progress; retry the request");
+        let permit = self.permits.clone().try_acquire_owned().map_err(refused)?;
+        Ok(RequestPermit((self.gauge.track(1), permit)))
+    }
 }
 
 struct Transfer {
@@ -66,21 +88,12 @@ pub(crate) struct BeginRequest {
 
 impl SnapshotReceiver {
     pub(crate) fn new(snapshots: SnapshotStore, log: GroupLog, bounds: &Bounds) -> Self {
-        let requests = bounds.gauge("calls of snapshot transfers of a group", REQUESTS_MAX as u64);
-        Self { snapshots, log, slot: Arc::default(), permits: Arc::new(Semaphore::new(REQUESTS_MAX)), requests }
-    }
-
-    /// Counts one request until the result is dropped. The gauge is decremented before the permit is released.
-    fn admit(&self) -> Result<(GaugeGuard, OwnedSemaphorePermit), String> {
-        let refused =
-            |_| format!("{REQUESTS_MAX} snapshot transfer requests are already in progress; retry the request");
-        let permit = self.permits.clone().try_acquire_owned().map_err(refused)?;
-        Ok((self.requests.track(1), permit))
+        Self { snapshots, log, slot: Arc::default(), requests: RequestLimit::new(bounds) }
     }
 
     /// Starts or resumes a transfer. Responds with the next chunk to send, or that the snapshot is not needed.
     pub(crate) async fn begin(&self, raft: &Raft, now: BootTime, begin: BeginRequest) -> Result<RaftResponse, String> {
-        let _permit = self.admit()?;
+        let _permit = self.requests.enter()?;
         let heartbeat =
             AppendEntriesRequest { vote: begin.vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         match raft.append_entries(heartbeat).await.map_err(|e| e.to_string())? {
@@ -102,10 +115,10 @@ impl SnapshotReceiver {
             self.log.flush().await.map_err(|e| e.to_string())?;
             return Ok(RaftResponse::SnapshotInstalled(SnapshotResponse { vote: begin.vote }));
         }
-        let is_same_snapshot = |t: &&mut Transfer| *t.writer.meta() == begin.meta && t.chunks == begin.chunks;
-        if let Some(transfer) = slot.as_mut().filter(is_same_snapshot) {
+        let is_same = |t: &&mut Transfer| t.writer.meta == begin.meta && t.chunks == begin.chunks;
+        if let Some(transfer) = slot.as_mut().filter(is_same) {
             (transfer.number, transfer.used_at) = (begin.transfer, now);
-            return Ok(RaftResponse::SnapshotContinue { next: transfer.writer.chunks().len() as u32 });
+            return Ok(RaftResponse::SnapshotContinue { next: transfer.writer.chunks.len() as u32 });
         }
         drop_transfer(&mut slot).await?;
         let writer = self.snapshots.create(begin.meta).await.map_err(|e| e.to_string())?;
@@ -123,12 +136,12 @@ impl SnapshotReceiver {
         offset: u32,
         bytes: Bytes,
     ) -> Result<RaftResponse, String> {
-        let _permit = self.admit()?;
+        let _permit = self.requests.enter()?;
         let mut slot = self.slot.lock().await;
         let incoming =
             slot.as_mut().filter(|i| i.number == transfer).ok_or("no such snapshot transfer is in progress")?;
         incoming.used_at = now;
-        let written = incoming.writer.chunks().len();
+        let written = incoming.writer.chunks.len();
         if number as usize + 1 == written {
             return Ok(RaftResponse::SnapshotContinue { next: written as u32 });
         }
@@ -166,9 +179,9 @@ impl SnapshotReceiver {
         transfer: u64,
         vote: Vote,
     ) -> Result<RaftResponse, String> {
-        let _permit = self.admit()?;
+        let _permit = self.requests.enter()?;
         let slot = self.slot.clone().lock_owned().await;
-        if !slot.as_ref().is_some_and(|i| i.number == transfer && i.writer.chunks() == i.chunks) {
+        if !slot.as_ref().is_some_and(|i| i.number == transfer && i.writer.chunks == i.chunks) {
             return Err("no such snapshot transfer is in progress, or chunks are missing".into());
         }
         let (raft, context) = (raft.clone(), context.clone());
@@ -207,7 +220,7 @@ impl SnapshotReceiver {
     pub(crate) async fn discard(&self, is_stale: impl Fn(&SnapshotMeta, BootTime) -> bool) {
         self.snapshots.try_remove_superseded().await;
         let Ok(mut slot) = self.slot.try_lock() else { return };
-        if slot.as_ref().is_some_and(|transfer| is_stale(transfer.writer.meta(), transfer.used_at))
+        if slot.as_ref().is_some_and(|transfer| is_stale(&transfer.writer.meta, transfer.used_at))
             && let Err(why) = drop_transfer(&mut slot).await
         {
             tracing::warn!(why, "failed to remove a partially received snapshot");

@@ -271,9 +271,9 @@ mod tests {
 
     #[test]
     fn a_voter_is_removable_once_all_others_of_both_halves_have_the_whole_log() {
-        let lagging = |configs: &[&[u64]], index: &[(u64, u64)]| {
+        let lagging = |configs: &[&[u64]], indexes: &[(u64, u64)]| {
             let at = |index| crate::log::types::log_id(1, index);
-            let matched = index.iter().map(|(voter, index)| (*voter, Some(at(*index)))).collect();
+            let matched = indexes.iter().map(|(voter, index)| (*voter, Some(at(*index)))).collect();
             lagging_voter(&membership(configs, &[]), &matched, Some(9), 3)
         };
         assert_eq!(lagging(&[&[1, 2, 3]], &[(1, 9), (2, 9), (3, 4)]), None);

@@ -30,8 +30,9 @@ pub struct SnapshotWriter {
     pub(super) store: SnapshotStore,
     pub(super) dir: PathBuf,
     pub(super) number: u64,
-    pub(super) meta: SnapshotMeta,
-    pub(super) chunks: Vec<ChunkInfo>,
+    pub meta: SnapshotMeta,
+    /// The chunk files written so far.
+    pub chunks: Vec<ChunkInfo>,
     /// Shared with the snapshot whose files this one reuses.
     pub(super) damaged: Arc<AtomicBool>,
 }
@@ -93,16 +94,6 @@ impl SnapshotWriter {
         file.sync().await?;
         self.chunks.push(info);
         Ok(())
-    }
-
-    /// The chunk files written so far.
-    pub fn chunks(&self) -> &[ChunkInfo] {
-        &self.chunks
-    }
-
-    /// The metadata of the snapshot being written.
-    pub fn meta(&self) -> &SnapshotMeta {
-        &self.meta
     }
 
     /// Writes the manifest and gives the snapshot its final name. If an existing snapshot covers at least as much, it

@@ -142,8 +142,21 @@ impl Queue {
 
     /// Reserves `bytes` of the queue's capacity, or fails.
     pub(super) fn admit(&self, bytes: u64) -> Result<(), WalError> {
-        let mut state = self.lock();
-        state.check(&self.options, bytes)?;
+        let (mut state, options) = (self.lock(), &self.options);
+        if let Some(error) = &state.ended {
+            return Err(error.clone());
+        }
+        if state.full {
+            return Err(WalError::Full { wanted: options.reserve_bytes });
+        }
+        if state.stats.live_bytes >= options.max_live_bytes {
+            return Err(WalError::Overgrown { live: state.stats.live_bytes, limit: options.max_live_bytes });
+        }
+        // Always admit a request if no other is pending. One that is larger than the limit must not be rejected
+        // forever.
+        if state.admitted > 0 && state.admitted.saturating_add(bytes) > options.queue_bytes {
+            return Err(WalError::Busy { queued: state.admitted, limit: options.queue_bytes });
+        }
         state.admitted += bytes;
         state.stats.admitted_bytes_worst = state.stats.admitted_bytes_worst.max(state.admitted);
         Ok(())
@@ -282,24 +295,6 @@ impl Queue {
 }
 
 impl State {
-    fn check(&self, options: &WalOptions, more: u64) -> Result<(), WalError> {
-        if let Some(error) = &self.ended {
-            return Err(error.clone());
-        }
-        if self.full {
-            return Err(WalError::Full { wanted: options.reserve_bytes });
-        }
-        if self.stats.live_bytes >= options.max_live_bytes {
-            return Err(WalError::Overgrown { live: self.stats.live_bytes, limit: options.max_live_bytes });
-        }
-        // Always admit a request if no other is pending. One that is larger than the limit must not be rejected
-        // forever.
-        if self.admitted > 0 && self.admitted.saturating_add(more) > options.queue_bytes {
-            return Err(WalError::Busy { queued: self.admitted, limit: options.queue_bytes });
-        }
-        Ok(())
-    }
-
     /// Validates a request, and tracks the group's next index. This never rejects for lack of space. Entries were
     /// admitted earlier, and everything else (votes, a leader's first entry, memberships, truncations and purges) is
     /// small and must succeed.

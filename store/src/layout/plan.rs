@@ -418,10 +418,9 @@ impl LayoutPlan {
 }
 
 /// The bytes needed for the validity bits of `features` and for their new explicit-null bits. Only features from number
-/// `existing_features` on that have a default need a new one.
-fn validity_bytes(group: &FeatureGroup, features: &[usize], existing_features: usize) -> usize {
-    let nulls =
-        features.iter().filter(|at| **at >= existing_features && group.features[**at].default.is_some()).count();
+/// `first_new` on that have a default need a new one.
+fn validity_bytes(group: &FeatureGroup, features: &[usize], first_new: usize) -> usize {
+    let nulls = features.iter().filter(|at| **at >= first_new && group.features[**at].default.is_some()).count();
     (features.len() + nulls).div_ceil(8)
 }
 

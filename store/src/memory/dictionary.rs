@@ -322,12 +322,12 @@ mod tests {
     #[test]
     fn equal_values_share_a_slot_until_the_last_is_retired() {
         let mut table = Table::new();
-        let result: Vec<_> = (0..1_200).map(|at| table.put(&format!("value {}", at % 400))).collect();
+        let references: Vec<_> = (0..1_200).map(|at| table.put(&format!("value {}", at % 400))).collect();
         table.check();
         assert_eq!((table.users.len(), table.dictionary.entries), (400, 400));
         assert!(table.users.values().all(|users| *users == 3));
         let full = table.dictionary.bytes();
-        for (at, reference) in result.into_iter().enumerate().filter(|(at, _)| at % 400 > 5) {
+        for (at, reference) in references.into_iter().enumerate().filter(|(at, _)| at % 400 > 5) {
             table.retire(reference);
             if at % 100 == 0 {
                 table.check();

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use stoa_protocol::{LogIndex, Wire};
+use stoa_protocol::Wire;
 
 use super::group_parts::GroupParts;
 use crate::format::chunk::{ChunkFormat, ChunkKind, ChunkLayout, seal};
@@ -41,7 +41,6 @@ impl SnapshotPart {
 ///
 /// An error means that rows in the snapshot that the partition was restored from are corrupt. It ends the iteration.
 pub struct SnapshotSource {
-    applied: LogIndex,
     /// The header and definitions, which are small and are encoded immediately.
     head: VecDeque<SnapshotPart>,
     groups: VecDeque<GroupParts>,
@@ -104,18 +103,12 @@ impl SnapshotSource {
         }
         let token = ctx.begin_snapshot();
         Self {
-            applied,
             head,
             trailer: Some(Trailer { layout, state: partition.digest().state, groups: Vec::new() }),
             _guard: partition.shared.epochs.pin_owned(),
             _token: groups.iter().any(GroupParts::reads_index).then_some(token),
             groups,
         }
-    }
-
-    /// The index of the last command that the snapshot covers.
-    pub fn applied(&self) -> LogIndex {
-        self.applied
     }
 
     fn next_part(&mut self) -> Result<Option<SnapshotPart>, RestoreError> {

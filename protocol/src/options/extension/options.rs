@@ -7,7 +7,7 @@ use crate::model::item_kind::ItemKind;
 use crate::options::freshness::{FeatureFreshness, FreshnessShare};
 use crate::options::memory_quota::MemoryQuota;
 use crate::options::source_shape::{AbsentIsNull, Computed, Explode, SourceFilter};
-use crate::wire::codec::{DecodeError, Reader, Wire};
+use crate::wire::codec::DecodeError;
 use crate::wire::limits::DESCRIPTION_BYTES_MAX;
 use crate::wire::versions::{EXTENSIONS_VERSION, LOADS_VERSION, STREAMS_VERSION};
 
