@@ -39,7 +39,7 @@ impl<T: Transport> Client<T> {
         Ok(exported)
     }
 
-    /// Merges erasures into a list, in as many requests as it takes, and returns the number of changed records. This
+    /// Merges erasures into a list, in as many requests as it takes, and returns the number of changed entries. This
     /// blocks writes but deletes no rows: see [`Client::forget`].
     ///
     /// # Errors
@@ -68,7 +68,7 @@ impl<T: Transport> Client<T> {
         Ok(self.ask_added::<ListErasures>("erasure status request", query, RECORD_DEADLINE).await?.erasures)
     }
 
-    /// Changes the records. Only [`ErasureUpdate::Begin`] can return a salt.
+    /// Changes the records that track the progress of erasures. Only [`ErasureUpdate::Begin`] can return a salt.
     ///
     /// # Errors
     /// [`AdminError`]: rejected unless the caller may erase in the record's scope, or write to the table's project.

@@ -110,7 +110,9 @@ impl<T: Transport> Client<T> {
         self.ask_metadata("checkpoint request", Kind::Progress, request, DEADLINE).await
     }
 
-    /// Fences the partitions of a position, and returns the position after the last acknowledged write.
+    /// Fences the partitions of a position: returns, for each, an index after which no write to the feature group is
+    /// acknowledged. A mirror catches up to the result before it becomes the primary. `promotion` is the ID of that
+    /// promotion.
     ///
     /// # Errors
     /// [`WriteError`]: rejected unless the caller is a cluster that mirrors the project.

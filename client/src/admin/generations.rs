@@ -5,6 +5,9 @@
 //! 2. The caller fills it.
 //! 3. [`Client::seal`] waits until the replicas have applied the rows.
 //! 4. [`Client::change_generation`] switches.
+//!
+//! Steps 1 and 3 *fence* each partition: its leader logs the schema version of that step and waits for earlier
+//! writes. Such a fence is a barrier in the log, and does not pause writes.
 
 use std::time::Duration;
 
@@ -34,7 +37,8 @@ const STATUS_LIMIT: Duration = Duration::from_millis(500);
 /// has caught up.
 const REPLICA_LIMIT: Duration = Duration::from_secs(30);
 
-/// A generation after every partition has logged its schema and settled the earlier writes.
+/// A generation after a fence: every partition has logged its schema, and each earlier write has been applied or never
+/// will be.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct FencedGeneration {
@@ -144,7 +148,8 @@ impl<T: Transport> Client<T> {
         Ok(())
     }
 
-    /// Makes every partition of a feature group act on the newest state of one of its generations.
+    /// Makes every partition of a feature group log the newest schema of one of its generations, and waits until each
+    /// earlier write has been applied or never will be. Later writes are not blocked.
     ///
     /// # Errors
     /// [`AdminError`], if a partition has no quorum, or the caller may neither write nor define the feature group.

@@ -46,6 +46,7 @@ impl<T: Transport> Client<T> {
         Err(first_error.unwrap_or_else(|| admin_error(WHAT, local_error("no node is known".into()), Duration::ZERO, 0)))
     }
 
+    /// Sends the request to `node`, and follows its redirects to the node that coordinates the recovery.
     async fn ask_coordinator(
         &self,
         mut node: NodeId,

@@ -209,6 +209,8 @@ impl<T: Transport> Client<T> {
         Ok(answer.expect("a successful call has decoded its response"))
     }
 
+    /// Requests for definitions carry the client's version, so that the node omits what the client cannot decode. A
+    /// node that predates tagged fields rejects that, so the request is then repeated without it.
     #[inline(never)]
     fn fetch_encoded<'a>(
         &'a self,
@@ -276,7 +278,7 @@ impl<T: Transport> Client<T> {
     }
 }
 
-/// All nodes of the map: nearest first, ejected ones last.
+/// All nodes of the map: nearest first, [ejected](crate::peers) (unresponsive) ones last.
 pub(crate) fn nodes_by_preference<T: Transport>(shared: &Shared<T>, routes: &Routes) -> Vec<stoa_protocol::NodeId> {
     let mut nodes = routes.nodes();
     let state = shared.nodes();

@@ -85,8 +85,8 @@ impl<T: Transport> Client<T> {
     /// Asks one partition of each node, and returns the time until the next sync.
     async fn sync_clock(&self) -> Duration {
         let map = self.map();
-        let led = map.partitions_in_use().filter_map(|of| Some((of.replicas.first()?.node, of.id)));
-        let one_per_node = led.collect::<BTreeMap<_, _>>().into_values();
+        let by_node = map.partitions_in_use().filter_map(|of| Some((of.replicas.first()?.node, of.id)));
+        let one_per_node = by_node.collect::<BTreeMap<_, _>>().into_values();
         let samples = join_all(one_per_node.map(|partition| self.sample_clock(partition))).await;
         let is_precise = |(_, error_us): &(i64, i64)| *error_us <= PRECISE_US_MAX;
         let has_precise = samples.iter().flatten().any(is_precise);

@@ -29,7 +29,9 @@ pub(crate) struct RequestParams {
 }
 
 /// Sends a request and checks that the response matches it. Returns the response's header and body.
-/// `timeline` is set to that of the response, even if that is an error.
+///
+/// `timeline` is set to the [timeline](stoa_protocol::timeline) that the node reports, even in an error response. The
+/// client uses it to detect a rebuild or rollback of the cluster.
 pub(crate) async fn exchange<T: Transport>(
     transport: &T,
     to: Peer,

@@ -85,7 +85,8 @@ fn unconnected<T: Transport>(shared: &Shared<T>) -> Vec<NodeId> {
     failover_nodes.into_iter().filter(is_unconnected).collect()
 }
 
-/// Every response carries the map version. Without one, an idle client could outlive all the nodes that it knows.
+/// Pings a node when none has been heard from for [`IDLE_POLL`], because every response carries the map version.
+/// Otherwise an idle client would miss map changes, and could outlive all the nodes that it knows.
 async fn idle_poll_loop<T: Transport>(shared: &Shared<T>) {
     loop {
         stoa_env::sleep(IDLE_POLL).await;
@@ -105,8 +106,8 @@ async fn idle_poll_loop<T: Transport>(shared: &Shared<T>) {
 async fn map_refresh_loop<T: Transport>(shared: &Shared<T>) {
     loop {
         shared.map_wanted_signal.notified().await;
-        // A request for a version that was never committed is dropped after one round. The next response that mentions
-        // the version renews it.
+        // The wanted version may never have been committed, so each signal causes only one round of fetches. The next
+        // response that mentions the version signals again.
         fetch_map(shared).await;
         stoa_env::sleep(MAP_PAUSE).await;
     }

@@ -21,7 +21,7 @@ use crate::error::{AdminError, CallError, admin_error, local_error};
 const CONNECT_LIMIT: Duration = Duration::from_secs(3);
 /// The pause while two clusters disagree about a project, as they do for a moment after a change.
 const DISAGREEMENT_PAUSE: Duration = Duration::from_millis(50);
-/// Cached responses. Beyond this, all are discarded.
+/// The most project locations that are cached. A full cache is cleared.
 const LOCATIONS_MAX: usize = 4_096;
 
 /// What a client knows about other clusters.
@@ -116,7 +116,7 @@ impl<T: Transport> Client<T> {
         Err(error)
     }
 
-    /// Follows the clusters' responses until one names itself.
+    /// Asks a cluster where the project is, then asks the cluster that it names, until one names itself.
     pub(crate) async fn find_project(&self, name: &str, as_of: AsOf) -> Result<Self, CallError> {
         let (origin, project) = (self.origin(), project_of(name));
         let shared = &origin.inner.shared;

@@ -1,4 +1,4 @@
-//! Requests for cluster metadata that more than one folder needs.
+//! Requests for cluster metadata that several of the client's modules share.
 
 use std::time::Duration;
 
@@ -83,7 +83,8 @@ impl<T: Transport> Client<T> {
         routes.peer(node).ok_or_else(|| AdminError::NoNode { node, known: known() })
     }
 
-    /// Calls the metadata leader. The rejection by a node that predates the operation becomes `WrongVersion`.
+    /// Sends an [added operation](stoa_protocol::added_operations) to the metadata leader. The rejection by a node that
+    /// predates the operation becomes `WrongVersion`.
     pub(crate) async fn ask_added<O: AddedOperation>(
         &self,
         what: &'static str,

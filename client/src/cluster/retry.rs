@@ -18,6 +18,7 @@ pub const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// that fail immediately, a call makes about this many attempts in 60 s, the longest deadline.
 pub const CALL_ATTEMPTS_MAX: u32 = 512;
 
+// Assumes three attempts per pause, one for each replica. With jitter, the average pause is 3/4 of the maximum.
 const _: () = assert!(
     (CALL_ATTEMPTS_MAX as u64 / 3) * (PAUSE_MAX.as_micros() as u64 / 4 * 3) > DEADLINE_US_MAX,
     "a call must not run out of attempts before its deadline"

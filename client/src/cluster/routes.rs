@@ -26,7 +26,7 @@ pub struct Routes {
     zones: BTreeMap<NodeId, u16>,
     /// One for each partition set of the map.
     replica_sets: Vec<ReplicaSets>,
-    /// The partitions of auxiliary sets, which own no keys.
+    /// The partitions that a split or merge is still filling, or has retired. They own no keys.
     auxiliary: Vec<PartitionId>,
 }
 

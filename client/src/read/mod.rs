@@ -4,7 +4,7 @@
 //!
 //! | Files | Step |
 //! |---|---|
-//! | `open.rs`, `plan.rs`, `redefinition.rs` | Open a view, and follow its name |
+//! | `open.rs`, `plan.rs`, `redefinition.rs` | Open a view, and follow it if it is redefined or moves |
 //! | `rows.rs`, `inputs.rs` | Collect the caller's keys and request inputs |
 //! | `admission.rs`, `quota_slots.rs` | Reject or delay a read under overload or over a quota |
 //! | `split.rs`, `distinct.rs`, `multi_partition.rs` | Divide the keys into sub-requests |

@@ -3,8 +3,10 @@
 //! A change stream delivers at most one batch per log index, because a consumer's position is an index. The writes of a
 //! pack therefore share one timestamp, and those of one feature group can be concatenated into a single batch.
 //!
-//! At most one of them belongs to a writer session. A retried load counts log entries to rule out that other sessions
-//! have evicted its own (`connectors/load/src/eviction.rs`), and would otherwise count events twice.
+//! At most one write of a pack belongs to a writer session, so that a log entry starts at most one session. A partition
+//! remembers a limited number of sessions, and a retried bulk load concludes from the number of new log entries that
+//! its own cannot have been evicted (`connectors/load/src/eviction.rs`). If that were wrong, the load would count
+//! events twice.
 
 use bytes::Bytes;
 use stoa_protocol::limits::BATCH_ROWS_MAX;

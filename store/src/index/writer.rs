@@ -1,4 +1,7 @@
 //! The writer's side of an index: inserts, replaces and removes entries, and splits segments.
+//!
+//! Segments are allocated in *units* of [`UNIT_BYTES`]. Almost all have one unit; a *large* segment has a higher power
+//! of two. A *generation* here is a count of snapshots, and is unrelated to the generations of a feature group.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -43,7 +43,8 @@ impl SlotAllocator {
         self.next
     }
 
-    /// Allocates a free slot, preferably below the compaction boundary.
+    /// Allocates a free slot, preferably below the compaction boundary. If there is none, the caller must
+    /// [grow](Self::grow) the allocator.
     pub fn take(&mut self) -> Option<u32> {
         if self.free.is_empty() {
             match std::mem::take(&mut self.compaction) {

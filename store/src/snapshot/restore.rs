@@ -55,6 +55,7 @@ struct Restore {
     /// keys.
     last: Option<(FeatureGroupId, u64)>,
     last_key: Vec<u8>,
+    /// Whether the trailer of a format 1 snapshot has been read.
     ended: bool,
 }
 

@@ -66,7 +66,8 @@ impl MultiGet {
         // Clear the `stale` flag. To the application it means that a staleness bound was exceeded, and this read has
         // none.
         let mut lags = std::mem::take(&mut rows.head.stale);
-        // A chained read keeps half of the time for its later rounds.
+        // In a chained read, later sub-requests take their keys from this response, so half of the time is kept for
+        // them.
         let left = self.deadline.since(now) / if self.is_chained { 2 } else { 1 };
         let limit = left.saturating_sub(DEADLINE_MARGIN.max(left / 4)).min(SEARCH_MAX + took * 4);
         let sub_request = &mut self.sub_requests[at];
@@ -75,8 +76,8 @@ impl MultiGet {
         if let Some(Fallback::Rows(mut loser, kept)) = sub_request.search.take().map(|search| search.fallback) {
             // A merged sub-request also reports the partitions of other replica sets.
             let own = context.routes.of(sub_request.partition);
-            let is_own = |reach: &ReplicaProgress| {
-                let routes = context.routes.of(reach.partition());
+            let is_own = |progress: &ReplicaProgress| {
+                let routes = context.routes.of(progress.partition());
                 routes == own || routes.is_empty() || own.is_empty()
             };
             let order = compare_positions(&best.1, &kept, is_own);
@@ -84,7 +85,8 @@ impl MultiGet {
             if lags && order != Some(Ordering::Greater) {
                 (best, loser) = ((loser, kept), node);
             }
-            // Otherwise every read of a partition without a quorum would go to all of its replicas.
+            // Later searches skip the losing replica for a while, unless it is the nearest. Otherwise every read of a
+            // partition without a quorum would go to all of its replicas.
             if context.routes.of(sub_request.partition).first().is_some_and(|nearest| nearest.node != loser) {
                 context.peers.on_unready(loser, sub_request.partition, now);
             }
@@ -172,7 +174,7 @@ fn compare_positions(
         |rows: &SubResponseRows| BTreeSet::from_iter(rows.reaches().filter(&is_own).map(ReplicaProgress::partition));
     let same_logs = one.head.incarnation == other.head.incarnation && logs(one) == logs(other);
     let applied = |rows: &SubResponseRows| {
-        let indexes = || rows.reaches().filter(&is_own).map(|reach| reach.applied().0);
+        let indexes = || rows.reaches().filter(&is_own).map(|progress| progress.applied().0);
         let lowest = if rows.reaches().len() == 0 { Some(rows.head.applied.0) } else { indexes().min() };
         (indexes().map(u128::from).sum::<u128>(), lowest)
     };

@@ -25,6 +25,8 @@ impl Services {
         timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let (state, mut attempt) = (self.ctx.state(), Attempt { timeout, id: None });
+        // Decodes the request, identifies the caller, and yields `(principal, message)`. It also sets `attempt.id`, and
+        // returns from this function if a check fails or the request has already been applied.
         macro_rules! request {
             ($kind:ident) => {{
                 let (caller, request) =

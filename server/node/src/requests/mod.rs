@@ -141,6 +141,7 @@ impl Services {
             request_id,
             cluster: self.ctx.options.cluster,
             map_version: self.ctx.map_version(),
+            // A response has no deadline, so this field carries the node's timeline. See `TimelineId::of_response`.
             remaining_us: self.metadata.confirmed_timeline().bits(),
         };
         seal_frame(&header, body)
@@ -173,8 +174,8 @@ impl Services {
         let is_for_caller =
             matches!(kind.right(), Permission::Find | Permission::Read | Permission::Write | Permission::Define);
         let counted = (is_for_caller || matches!(from, PeerIdentity::Client(_))) && kind != Kind::Ping;
-        let is_of_catalog = kind == Kind::Map || kind.right() == Permission::Find;
-        // A generation that is hidden here may have become current.
+        let reads_catalog = kind == Kind::Map || kind.right() == Permission::Find;
+        // The caller has seen newer metadata, in which a generation that is still hidden on this node may be current.
         if (kind == Kind::Scan || kind == Kind::Changes)
             && self.ctx.map_version() < header.map_version
             && self.ctx.state().catalog.has_hidden()
@@ -182,7 +183,7 @@ impl Services {
             let _permit = self.ctx.requests.reserve_catalog_wait()?;
             self.ctx.wait_version(header.map_version, (timeout / 2).min(CATALOG_WAIT_MAX)).await?;
         }
-        if (is_of_catalog || kind == Kind::Health) && self.ctx.map_version() < header.map_version {
+        if (reads_catalog || kind == Kind::Health) && self.ctx.map_version() < header.map_version {
             // Requests that carry definitions are rare and interactive, so they may be larger.
             let may_be_large =
                 matches!(kind, AnyKind::Base(Kind::Plan | Kind::Definitions) | AnyKind::Added(AddedKind::PlanExtended));

@@ -1,4 +1,7 @@
-//! Finds rows within one chunk through its entry table.
+//! Finds rows within one snapshot chunk through its entry table.
+//!
+//! The table has one entry per row, in hash order. An entry consists of `u32` fields: the upper half of the row's hash
+//! (0), its offset in the payload (1) and, in the [`ChunkLayout::Runs`] layout, its checksum (2).
 
 use crate::format::chunk::{ChunkLayout, ROWS_HEAD_BYTES, row_checksum};
 use crate::format::error::RestoreError;
@@ -17,6 +20,7 @@ pub(super) struct ChunkRows<'a> {
     entries: &'a [u8],
     layout: ChunkLayout,
     count: usize,
+    /// The chunk's number in the snapshot, for error reports.
     position: u32,
     features: usize,
 }
@@ -59,7 +63,7 @@ impl<'a> ChunkRows<'a> {
         EncodedRow::new(&self.payload[..self.end(row)], self.start(row), self.features).map_err(|_| self.damaged())
     }
 
-    /// The numbers of the rows that may have a hash.
+    /// The numbers of the rows whose hash has the same upper half as `hash`.
     pub fn candidates(&self, hash: u64) -> impl Iterator<Item = usize> {
         self.candidates_near((0..GUESSES).fold(0, |at, _| self.nearer(at, hash)), hash)
     }

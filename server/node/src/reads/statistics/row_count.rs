@@ -1,4 +1,5 @@
-//! Counts the rows that a planned change would remove.
+//! Counts a feature group's rows in one partition: all stored rows, or those that a shorter TTL would expire. Plans use
+//! this to show what a change would remove.
 
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ impl Reads {
         state.catalog.may_define(&who, &group.project).or_else(|_| state.catalog.may_write(&who, group.id))?;
         state.catalog.check_primary(&group.project)?;
         let hosted = self.table.hosted_leader(request.partition)?;
+        // Only the first page waits for a read index.
         if request.first_hash == 0 {
             hosted.replica.wait_applied(hosted.replica.read_index(timeout).await?, timeout).await?;
         }
