@@ -9,7 +9,8 @@ use stoa_protocol::source_status::PartitionProgress;
 use stoa_protocol::{ErrorBody, FeatureGroup, FeatureGroupId, FeatureView};
 
 use crate::{
-    Catalog, Change, ErasureLog, Erasures, KnownSource, LoadRecords, Principal, Records, SourceProgress, Visibility,
+    ApplyContext, Catalog, Change, ErasureLog, Erasures, KnownSource, LoadRecords, Principal, Records, SearchIndex,
+    SourceProgress, Visibility,
 };
 
 #[doc(hidden)]
@@ -67,6 +68,9 @@ impl Catalog {
     }
     pub fn revocation_pieces(self) -> impl Iterator<Item = Vec<u8>> + Send {
         self.revocation_chunks()
+    }
+    pub fn settle(&mut self, before: &Self, context: &mut ApplyContext<'_>) -> Result<(), ErrorBody> {
+        self.reconcile(before, context)
     }
     pub fn distrust_hidden(&mut self) {
         self.invalidate_hidden()
@@ -129,5 +133,12 @@ impl SourceProgress {
     }
     pub fn check_room(&self, epoch: u64, partitions: &[PartitionProgress]) -> Result<(), ErrorBody> {
         self.check_limits(epoch, partitions)
+    }
+}
+
+#[doc(hidden)]
+impl SearchIndex {
+    pub fn follow(&mut self, catalog: &Catalog) {
+        self.update(catalog)
     }
 }

@@ -174,7 +174,7 @@ impl Metadata {
     /// Addresses get reused: a restarted node may have the address of another node that is still down. That other node
     /// then gets a placeholder address until it joins again.
     async fn free_address(&self, node: &NodeInfo, timeout: Duration) -> Result<(), ErrorBody> {
-        // The future is boxed for the same reason as in `handshake_boxed`.
+        // The future is boxed, because a request handler that calls other nodes would have a recursive type.
         let is_at = |node: NodeId, addr| self.ctx.env.peers.is_at(Some(node), addr, timeout / 2).boxed();
         let state = self.ctx.state();
         let Some(gone) = state.map.nodes.iter().find(|other| other.addr == node.addr && other.id != node.id) else {

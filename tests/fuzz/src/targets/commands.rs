@@ -122,7 +122,7 @@ impl Pair {
         self.index += 1;
         let index = LogIndex(self.index);
         if let Some(batch) = command.batch() {
-            let _must_not_panic = self.reader.admits(batch);
+            assert_eq!(self.reader.admits(batch), self.one.reader().admits(batch));
         }
         let outcome = self.one.apply(index, command);
         assert_eq!(self.other.apply(index, command), outcome, "equal commands have equal outcomes");
