@@ -73,7 +73,11 @@ impl<T: Transport> Group<T> {
         Ok(counts.into_iter().sum())
     }
 
-    /// One response per partition, or `None` if a partition is unavailable or its leader is of an earlier release.
+    /// Which writer sessions wrote last to each partition, and whether it has applied a batch of `session`. A repeated
+    /// load uses this to decide whether it can resume that session instead of writing all rows again.
+    ///
+    /// Returns one response per partition, or `None` if a partition is unavailable or its leader is of an earlier
+    /// release.
     pub async fn recent_writes(&self, session: u128) -> Option<Vec<RecentWrites>> {
         let (client, group, kind) = (self.client(), self.definition(), AnyKind::Added(AddedKind::ListRecentWrites));
         let partitions = Vec::from_iter(client.map().set(group.set)?.partitions.iter().map(|partition| partition.id));

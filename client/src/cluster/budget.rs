@@ -19,8 +19,8 @@ const TOKEN: u64 = 1_000;
 #[derive(Debug, Clone)]
 pub struct HedgeBudget {
     tokens: u64,
-    /// The cost of the hedges that were sent ahead of their share of the traffic. It is counted separately from
-    /// `tokens`, so that it can verify that they enforce the limit.
+    /// The cost of the hedges that were sent ahead of their share of the traffic. It limits nothing, but is kept
+    /// independently of `tokens` so that tests can detect a bucket that lets too many hedges through.
     unearned: u64,
 }
 

@@ -94,7 +94,8 @@ pub enum PeerFailure {
 }
 
 impl Peers {
-    /// Records a read request that the peer is expected to answer promptly.
+    /// Counts a read request as unanswered until the peer responds, which can lead to its ejection. Call it only once
+    /// the peer is expected to answer promptly.
     pub fn on_sent(&mut self, node: NodeId, now: BootTime) {
         let peer = self.peer(node, now);
         peer.was_read = true;
@@ -102,7 +103,8 @@ impl Peers {
         peer.unanswered = peer.unanswered.saturating_add(1);
     }
 
-    /// Records any read request, including one that does not count as unanswered yet.
+    /// Counts a read request toward an ejected peer's turn, and moves the peer to the end of the queue when the turn is
+    /// over. Call it for every read request, including one that does not count as unanswered yet.
     pub(crate) fn on_request_sent(&mut self, node: NodeId) {
         let Some(ejection) = self.peers.get_mut(&node).and_then(|peer| peer.ejected.as_mut()) else { return };
         ejection.requests_in_turn += 1;

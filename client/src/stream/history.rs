@@ -75,7 +75,7 @@ pub struct HistoryReader<T: Transport> {
     erasures: ErasureFilter,
     chunks: ChunkBuilder,
     gaps: Vec<Gap>,
-    /// The position and the next order after the last successful read.
+    /// The position and the next value of the `_order` column after the last successful read.
     checkpoint: (ChangePosition, i64),
     barrier: Option<ChangePosition>,
     /// The highest timestamp of each partition so far. The store's time does not go back when a leader's clock does.
@@ -87,8 +87,8 @@ pub struct HistoryReader<T: Transport> {
 }
 
 impl<T: Transport> Client<T> {
-    /// Opens a reader after `position`, which numbers its rows from `first_order`. Without a position it starts where
-    /// history was enabled, or now if the feature group has none.
+    /// Opens a reader after `position`. The `_order` column of its rows counts up from `first_order`. Without a
+    /// position it starts where history was enabled, or now if the feature group has none.
     ///
     /// If the logs of the position are gone, it starts now and reports gaps.
     ///
@@ -118,6 +118,7 @@ impl<T: Transport> Client<T> {
         let after = position.clone().map_or(After::Now, After::Position);
         let (changes, lost) = match (self.changes(group, after).await, position) {
             (Err(ChangesError::Position(_)), Some(lost)) => (self.changes(group, After::Now).await?, Some(lost)),
+            // History should reach back to the creation, but its start is no longer known. Report the logs as gaps.
             (Ok(changes), None) if needs_all_history => {
                 let mut start = changes.position().clone();
                 start.ranges.iter_mut().for_each(|range| range.index = LogIndex(0));
@@ -231,7 +232,8 @@ impl<T: Transport> HistoryReader<T> {
         self.stamps_us = stamps_us;
     }
 
-    /// Skips the copies of writes to the generation before. Call it only for a generation that was staged.
+    /// Skips the writes that were copied from the previous generation while this one was staged. Call it only for a
+    /// generation that was staged: copies are recognized by a schema version that is reserved only there.
     pub fn skip_copies(&mut self) {
         self.skips_copies = true;
     }

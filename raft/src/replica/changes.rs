@@ -16,8 +16,8 @@ use crate::replica::Replica;
 /// The maximum bytes of entries that one scan reads, including writes to other feature groups. This takes about a
 /// millisecond.
 const SCANNED_BYTES_MAX: usize = 8 << 20;
-/// The fixed cost of each entry, in bytes.
-const SCANNED_BYTES_MIN: usize = 2 << 10;
+/// The bytes that each entry counts toward [`SCANNED_BYTES_MAX`] in addition to its own size.
+const ENTRY_OVERHEAD_BYTES: usize = 2 << 10;
 
 /// The work that one request has done so far, over all the logs that it reads.
 #[derive(Debug, Default)]
@@ -59,11 +59,12 @@ impl Replica {
         index: LogIndex,
         scan: &mut ChangeScan,
     ) -> Result<Option<LoggedBatch>, PartitionChanges> {
+        // `skipped` has a bit for each write of the entry that was rejected or was a duplicate, lowest bit first.
         let (Some(entry), Ok(skipped)) = (self.log.entry(index.0), self.apply_results.skipped_mask(index)) else {
             let oldest = self.changes_begin();
             return Err(if oldest >= index { PartitionChanges::Gone(oldest) } else { PartitionChanges::Unavailable });
         };
-        scan.scanned_bytes += SCANNED_BYTES_MIN;
+        scan.scanned_bytes += ENTRY_OVERHEAD_BYTES;
         let (EntryPayload::Normal(command), false) = (entry.payload, skipped == u64::MAX) else { return Ok(None) };
         scan.scanned_bytes += command.bytes.len();
         let decoded = Command::decode(&command.bytes).map_err(|_| PartitionChanges::Unavailable)?;

@@ -227,8 +227,8 @@ impl<D: Disk, T: Transport> Node<D, T> {
 
     /// The sleep of a background loop that has no work while all replicas are quiescent: `interval`, or longer on an
     /// idle node.
-    pub fn idle_sleep(&self, usual: Duration) -> impl Future<Output = ()> + use<D, T> {
-        self.services.ctx.idle_sleep(usual)
+    pub fn idle_sleep(&self, interval: Duration) -> impl Future<Output = ()> + use<D, T> {
+        self.services.ctx.idle_sleep(interval)
     }
 }
 
@@ -374,12 +374,13 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.services.access.audit_refusal(who, what, why)
     }
 
-    /// Ends an interval of reads. Returns the encoded baselines if they should be saved.
+    /// Ends an interval of counting the found, missing and expired rows of reads. Returns the encoded baselines (the
+    /// usual miss rates per view and feature group) if they should be saved.
     pub fn end_coverage_interval(&self) -> Option<Vec<u8>> {
         self.services.ctx.end_coverage_interval()
     }
 
-    /// Continues with saved baselines. Returns `None` if they are damaged.
+    /// Loads baselines that [`Node::end_coverage_interval`] returned. Returns `None` if they are damaged.
     pub fn restore_coverage(&self, saved: &[u8]) -> Option<()> {
         self.services.ctx.restore_coverage(saved)
     }

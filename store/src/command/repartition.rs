@@ -25,7 +25,7 @@ pub enum RepartitionStep {
     /// Replaces rows of a target with rows from a source.
     Rows(Import),
     /// Records that a target has all rows of a source as of an index, and returns the highest such index. With index 0,
-    /// it only queries.
+    /// it only queries. The result is `u64::MAX` once that source has finished or the target has opened.
     Mark(Round),
     /// Like [`Self::Mark`], for a sealed source. The target opens after the last source. Returns an index before all of
     /// the target's writes.

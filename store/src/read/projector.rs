@@ -73,8 +73,8 @@ pub(crate) struct PrefetchRange {
     pub last: usize,
 }
 
-/// Converts the third word of a row's first column group into the response row's status and first validity bits. Status
-/// 0 means found.
+/// Converts a stored row's header word into the response row's status and first validity bits. That word is the third
+/// of the first column group, and holds the flags byte and the first validity bytes. Status 0 means found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head {
     pub shift: u32,
@@ -101,7 +101,7 @@ pub(crate) struct Projector {
     pub narrow: Vec<NarrowValue>,
     /// The offsets of the references to variable-width values in the response row.
     pub references: Vec<usize>,
-    /// The fallbacks of features that were widened or have a default.
+    /// The fallbacks of features whose type was widened by a schema change, or that have a default.
     pub patches: Vec<Patch>,
     /// The values that can expire before their row, sorted by feature. Empty if the plan has no per-value times.
     pub expiring: Vec<ExpiringValue>,
@@ -157,6 +157,7 @@ impl ProjectorCache {
     }
 }
 
+/// The 8-byte words in a cache line.
 const LINE_WORDS: usize = 8;
 /// The most bytes prefetched of a contiguous range. After those, the hardware prefetcher recognizes the pattern.
 const PREFETCH_BYTES_MAX: usize = 256;
@@ -227,9 +228,10 @@ impl Projector {
         // are prefetched too.
         patches.retain(|patch| !patch.earlier.is_empty() || patch.default.is_some());
         let prefetch = prefetch_ranges(plan, &pieces, &narrow, &patches);
-        let (head, headed) = Head::of(&bytes, &mask);
-        let is_copied = narrow.is_empty() && patches.is_empty() && mask[headed..].iter().all(|mask| *mask == u8::MAX);
-        let copies = copies(plan, stride, &pieces, VALIDITY_AT + headed);
+        let (head, bytes_in_head) = Head::of(&bytes, &mask);
+        let is_copied =
+            narrow.is_empty() && patches.is_empty() && mask[bytes_in_head..].iter().all(|mask| *mask == u8::MAX);
+        let copies = copies(plan, stride, &pieces, VALIDITY_AT + bytes_in_head);
         expiring.sort_unstable_by_key(|value| value.feature);
         let aggregate = |(feature, column): (&u16, &BlockColumn)| {
             Some((usize::from(*feature).checked_sub(plan.writable)?, *column))

@@ -57,6 +57,8 @@ impl Partition {
         let (mut out, mut examined, mut bookmark) = (Vec::with_capacity(PAGE_BYTES + PAGE_BYTES / 8), 0, None);
         while bookmark.is_none() && rows.step(u64::MAX, &mut encoder)?.is_some() {
             encoder.take_row(|key, row| {
+                // The scan resumes at the bookmark's hash. Skip the keys with that hash up to and including the
+                // bookmark.
                 if examined == 0 && Some(scan_order(self.ctx.seed, key)) <= after {
                     return;
                 }
@@ -94,8 +96,9 @@ impl Partition {
                 encoder.put((hash, key), &writer.table.plan, &version, |value, out| arena.read(value, out));
                 encoder.take_row(|_, row| put_bytes(row, &mut out));
             } else if writer.hydration.is_some() {
-                let none = LiveRows::changed(writer, &self.ctx, ChangeSet::default());
-                let mut mapped = SortedRows::with_mapped(none, writer, &self.ctx);
+                // The key is not in memory, but may be among the rows that are not loaded from the snapshot yet.
+                let no_live_rows = LiveRows::changed(writer, &self.ctx, ChangeSet::default());
+                let mut mapped = SortedRows::with_mapped(no_live_rows, writer, &self.ctx);
                 mapped.skip_to(hash)?;
                 while mapped.step(hash, &mut encoder)?.is_some() {
                     encoder.take_row(|found, row| (found == key).then(|| put_bytes(row, &mut out)));

@@ -2,6 +2,9 @@
 //!
 //! A queue has one request in flight, and keeps its rows until they are acknowledged. Every request therefore starts at
 //! or before the first unwritten event of each of its keys, whatever became of earlier attempts.
+//!
+//! A *submission* is one call of [`Queues::submit`], numbered from 1. A *part* is the rows of one submitted batch that
+//! belong to one partition.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,8 +18,8 @@ use crate::error::WriteError;
 
 /// Batches are combined up to this size. Larger requests are hardly cheaper, and each is copied while it is sent.
 pub(crate) const REQUEST_BYTES_MAX: usize = 256 << 10;
-/// The most requests in flight. A partition can have several, because plain rows have one queue per set of
-/// features.
+/// The most requests in flight. A partition can have several, because rows whose order does not matter have one queue
+/// per set of features.
 const REQUESTS_MAX: usize = 256;
 /// The approximate memory of a batch beyond its encoding, and that of each column.
 const BATCH_OVERHEAD_BYTES: usize = 256;
@@ -87,7 +90,7 @@ impl Queues {
     }
 
     pub fn partition_of(&self, key: &[u8]) -> PartitionId {
-        self.partitions[self.place_of(key)].1
+        self.partitions[self.partition_index(key)].1
     }
 
     pub fn has_rows(&self, partition: PartitionId) -> bool {
@@ -179,7 +182,7 @@ impl Queues {
         }
     }
 
-    fn place_of(&self, key: &[u8]) -> usize {
+    fn partition_index(&self, key: &[u8]) -> usize {
         let hash = (self.hash_of)(key);
         self.partitions.partition_point(|(first, _)| *first <= hash).saturating_sub(1)
     }
@@ -187,7 +190,7 @@ impl Queues {
     fn push(&mut self, submission: u64, batch: &RowBatch) {
         let mut rows = vec![Vec::new(); self.partitions.len()];
         for row in 0..batch.rows() {
-            rows[self.place_of(batch.key(row))].push(row as u32);
+            rows[self.partition_index(batch.key(row))].push(row as u32);
         }
         let features = if self.is_ordered { Vec::new() } else { features(batch).collect() };
         for ((_, partition), rows) in self.partitions.iter().zip(rows).filter(|(_, rows)| !rows.is_empty()) {

@@ -15,7 +15,7 @@ impl<T: Transport> GroupWriter<T> {
     pub(super) async fn write_by_name(&self, rows: &[WriteRow]) -> Result<Vec<BatchResult>, WriteError> {
         let mut latest = self.successor.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let known = latest.as_deref().unwrap_or(self);
-        // Its partitions may be gone too.
+        // After a rebuild or rollback, the old feature group's partitions may be gone too, so look up the name first.
         if known.group.client.is_outdated() {
             latest = Box::pin(self.find_successor(known)).await.or(latest);
         }
@@ -27,6 +27,8 @@ impl<T: Transport> GroupWriter<T> {
         Ok(Box::pin(self.write_refused(used, rows, results)).await)
     }
 
+    /// Resends to the successor the rows that failed because the feature group of `used` is gone, and those that were
+    /// skipped in the same partitions. Returns `results` with the new outcomes, or unchanged if it cannot resend.
     async fn write_refused(&self, used: &Self, rows: &[WriteRow], mut results: Vec<BatchResult>) -> Vec<BatchResult> {
         let Some(successor) = self.find_successor(used).await else { return results };
         let refused: BTreeSet<_> = results.iter().filter(|of| used.is_refused(of)).map(|of| of.partition).collect();
@@ -34,16 +36,17 @@ impl<T: Transport> GroupWriter<T> {
             let is_skipped = matches!(batch.result, Err(WriteError::Skipped { .. }));
             !batch.rows.is_empty() && (used.is_refused(batch) || (is_skipped && refused.contains(&batch.partition)))
         };
-        let mut places: Vec<u32> = results.iter().filter(|of| is_resent(of)).flat_map(|of| &of.rows).copied().collect();
-        places.sort_unstable();
+        let mut row_indexes: Vec<u32> =
+            results.iter().filter(|of| is_resent(of)).flat_map(|of| &of.rows).copied().collect();
+        row_indexes.sort_unstable();
         let maybe_applied =
             results.iter().any(|of| is_resent(of) && of.result.as_ref().is_err_and(WriteError::may_have_happened));
-        let again: Vec<_> = places.iter().map(|at| rows[*at as usize].clone()).collect();
+        let again: Vec<_> = row_indexes.iter().map(|at| rows[*at as usize].clone()).collect();
         let Ok(written) = successor.write_to_own_group(&again).await else { return results };
         results.retain(|batch| !is_resent(batch));
         results.extend(written.into_iter().map(|BatchResult { partition, rows, result }| BatchResult {
             partition,
-            rows: rows.iter().map(|at| places[*at as usize]).collect(),
+            rows: rows.iter().map(|at| row_indexes[*at as usize]).collect(),
             result: if maybe_applied { result.map_err(rounds::as_outcome_unknown) } else { result },
         }));
         results

@@ -92,6 +92,7 @@ impl Replica {
                 Box::pin(self.wait_until(STOP_TIMEOUT, || self.fatal_error().is_some())).await;
                 return Err(self.halt(self.fatal_error().unwrap_or_else(|| "its Raft core has stopped".into())));
             }
+            // A proposal that can still be withdrawn from the queue never reached Raft, so it cannot take effect.
             _ if ticket.withdraw() => (ErrorCode::NoQuorum, "proposed"),
             _ => (ErrorCode::OutcomeUnknown, "confirmed"),
         };

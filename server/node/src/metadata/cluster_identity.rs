@@ -4,7 +4,8 @@
 //! because the peer may be the misconfigured one, and it must not keep the others down. Therefore:
 //! 1. As soon as one peer matches, this node is known to be configured correctly.
 //! 2. Until then, it reports any mismatch in its log, in its status, and to clients that request the map.
-//! 3. It stops if all peers mismatch, or if one does and none has matched within [`MISMATCH_WAIT_MAX`].
+//! 3. It stops if there are at least two peers and all mismatch, or if one mismatches and none has matched within
+//!    [`MISMATCH_WAIT_MAX`].
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -75,6 +76,7 @@ impl IdentityCheck {
     fn fatal_error(&self, peers: usize, now: BootTime) -> Option<NodeError> {
         let results = lock(&self.0);
         let has_waited = results.since.is_some_and(|since| now.since(since) >= MISMATCH_WAIT_MAX);
+        // A single mismatch is not enough, even from the only peer, because that peer may be the misconfigured one.
         let all = results.mismatches.len() >= peers.max(2);
         (!results.has_match && (all || has_waited)).then(|| NodeError::Strangers { each: results.describe() })
     }

@@ -9,9 +9,11 @@ use crate::context::lock;
 pub struct Scaling {
     /// Replaces [`CapacityPolicy::keys_per_s`](crate::CapacityPolicy::keys_per_s) for nodes that report their cores.
     pub keys_per_core_per_s: Option<u64>,
-    /// In a cluster created at version 20 or later, the split size follows the node's memory, and busy partitions split.
+    /// Derives the split size from the node's memory, and also splits busy partitions. It applies only to clusters
+    /// created at version 20 or later.
     pub default_split_size: bool,
-    /// In such a cluster, merging stops at the default number of partitions.
+    /// Stops merges at the default number of partitions, if the configured minimum is lower. It applies only to
+    /// clusters created at version 20 or later.
     pub default_minimum: bool,
 }
 

@@ -14,6 +14,8 @@ use crate::access::known_group;
 use crate::replicas::HostedReplica;
 
 impl Writes {
+    /// The time of the newest event in the batch that may be a duplicate of one whose ID its key has forgotten. Returns
+    /// `None` if there is no such event, or if the feature group has no event IDs.
     pub(crate) async fn check_events(
         &self,
         (who, ((partition, id), bytes)): (Principal, <CheckEvents as AddedOperation>::Request),
@@ -30,13 +32,15 @@ impl Writes {
             return Err(ErrorBody::new(ErrorCode::BadRequest, "the batch belongs to another feature group"));
         }
         batch.check(group, i64::MAX)?;
+        // Wait until this replica has applied every acknowledged write.
         self.table.commit_index(partition, timeout).await?;
         self.table.hosted_leader(partition)?.with_loaded_rows(move |rows| rows.newest_forgotten(&batch)).await
     }
 }
 
 impl HostedReplica {
-    /// Runs a query between two commands. Fails with a retryable error until all rows are in memory.
+    /// Runs a query between two commands. Fails with a retryable error until all rows are in memory, that is,
+    /// loaded from the snapshot and, for the target of a split or merge, received from its sources.
     pub(crate) async fn with_loaded_rows<V: Send + 'static>(
         &self,
         query: impl FnOnce(&Partition) -> V + Send + 'static,

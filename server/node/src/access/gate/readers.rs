@@ -45,8 +45,8 @@ impl Readers {
     pub(super) fn meter(&self, reader: Reader) -> Arc<Meter> {
         let (all, bytes) = &mut *lock(&self.0);
         if *bytes >= READERS_BYTES_MAX {
-            let mut lasts: Vec<_> = all.values().map(|meter| meter.last()).collect();
-            let middle = *lasts.select_nth_unstable(all.len() / 2).1;
+            let mut last_reads: Vec<_> = all.values().map(|meter| meter.last()).collect();
+            let middle = *last_reads.select_nth_unstable(all.len() / 2).1;
             // A meter that a cached authorization refers to can be used again at any time.
             all.retain(|_, meter| Arc::strong_count(meter) > 1 || meter.last() > middle);
             *bytes = all.keys().map(Reader::bytes).sum();
@@ -80,7 +80,8 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    /// Counts a read that is subject to auditing, and returns the previous count.
+    /// Counts a read that is subject to auditing, and returns the previous count. The caller uses it to select every
+    /// nth read for the audit log.
     pub(super) fn count_audited(&self) -> u64 {
         self.audited.fetch_add(1, Ordering::Relaxed)
     }

@@ -11,7 +11,7 @@ use stoa_protocol::health::{Cause, Fault};
 use super::Health;
 use crate::context::lock;
 
-/// The Kubernetes controller looks for the words "on TCP but not on UDP".
+/// The end of the fault's message. The Kubernetes controller looks for the words "on TCP but not on UDP".
 const BLOCKED: &str = "on TCP but not on UDP; allow UDP on that port between all nodes, in firewalls, security groups \
                        and network policies";
 /// How long a node that missed a survey stays listed for probing. This is long, because only the metadata leader

@@ -97,6 +97,7 @@ impl CatalogRequests {
         let now_us = self.clock.cluster_time_us();
         truncate(&mut report.worker, WORKER_NAME_BYTES_MAX);
         let (options_version, mut counts) = (fields.value(OPTIONS_VERSION)?, fields.value(COUNTS)?.unwrap_or_default());
+        // A report names its source by the epoch of its checkpoints. A rewind or restore issues a new epoch.
         let is_allowed =
             |epoch| catalog.source_with_epoch(epoch).is_some_and(|of| may_run(&catalog, &who, of, options_version));
         report.sources.retain(|report| is_allowed(report.epoch));

@@ -26,7 +26,7 @@ impl Placement {
                 format!("partition {partition} is not accepting rows from other partitions"),
             ));
         }
-        // At least one replica must be able to serve right after the switch.
+        // At least one replica must be able to serve as soon as the target takes over from its sources.
         if !hosted.replica.is_caught_up() {
             return Err(ErrorBody::new(ErrorCode::NotReady, format!("partition {partition} is catching up")));
         }
@@ -48,7 +48,8 @@ impl Placement {
     }
 }
 
-/// Proposes a command of a split or merge. Returns its result, or its log index if it has none, like a schema.
+/// Proposes a command of a split or merge. Returns its result, or its log index if the command has no result, as is the
+/// case for [`Command::Define`].
 pub(crate) async fn propose(hosted: &HostedReplica, entry: Bytes, timeout: Duration) -> Result<LogIndex, ErrorBody> {
     let reply = hosted.replica.propose(entry, timeout).await?;
     let response =

@@ -38,13 +38,13 @@ impl ClusterTime {
             let remedy = if clock.ignored_jump_us() == 0 { "correct the clock" } else { REMEDY };
             return Some(Fault::clock_skew(skew_us, &format!("cluster time; {remedy}")));
         }
-        let behind_us = excess(logged_us, clock.time_us(self.ctx.now()))?;
+        let behind_us = excessive_lead_us(logged_us, clock.time_us(self.ctx.now()))?;
         Some(Fault::clock_skew(-behind_us, &format!("the timestamps in its data; {REMEDY}")))
     }
 
     /// Refuses a request that is ordered by the clock if it could lose to earlier writes with later timestamps.
     pub(crate) fn check_time(&self, hosted: &HostedReplica) -> Result<(), ErrorBody> {
-        match excess(hosted.logged_us(), self.cluster_time_us()) {
+        match excessive_lead_us(hosted.logged_us(), self.cluster_time_us()) {
             // Older clusters are exempt, because they do not support the remedy (`stoa clock accept`).
             Some(behind_us) if self.ctx.state().cluster_version >= GENERATIONS_VERSION => {
                 let (seconds, partition) = (behind_us / 1_000_000, hosted.replica.partition());
@@ -94,7 +94,8 @@ impl ClusterTime {
 
     async fn rewind(&self, hosted: &HostedReplica) {
         let (stamp_us, partition) = (self.cluster_time_us(), hosted.replica.partition().0);
-        let Some(by_us) = excess(hosted.logged_us(), stamp_us) else { return };
+        let Some(by_us) = excessive_lead_us(hosted.logged_us(), stamp_us) else { return };
+        // Unlike the older `Rewind`, `RewindClock` keeps the writers' event times that are still valid at the new time.
         let command = match self.ctx.state().cluster_version >= LOADS_VERSION {
             true => Command::RewindClock { stamp_us },
             false => Command::Rewind { stamp_us },
@@ -115,7 +116,7 @@ impl HostedReplica {
     }
 }
 
-/// How far a log is ahead of a time, if that is a fault.
-fn excess(logged_us: Option<i64>, time_us: i64) -> Option<i64> {
+/// How many microseconds the newest timestamp of a log is ahead of `time_us`, if that exceeds [`SKEW_US_MAX`].
+fn excessive_lead_us(logged_us: Option<i64>, time_us: i64) -> Option<i64> {
     Some(logged_us?.saturating_sub(time_us)).filter(|ahead_us| *ahead_us > SKEW_US_MAX)
 }

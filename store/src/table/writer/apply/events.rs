@@ -45,7 +45,8 @@ impl TableWriter {
         passed
     }
 
-    /// Returns the rows that were counted before or are older than an erasure, and the number of unchecked events.
+    /// Returns the rows that were skipped because they were counted before or are older than an erasure, and the number
+    /// of unchecked events. Those are counted, but may be duplicates whose IDs their key has forgotten.
     #[inline(never)]
     pub(super) fn apply_events(
         &mut self,
@@ -106,6 +107,8 @@ impl TableWriter {
             && batch.schema_version() == COPY_SCHEMA
             && table.definition.is_filling()
         {
+            // A write was copied into a staged generation before the key's row was restored there. Mark the new state
+            // as lacking the events of that row.
             state.await_restore(table.definition.id);
         }
 
