@@ -95,6 +95,7 @@ struct Pair {
     one: Partition,
     other: Partition,
     reader: PartitionReader,
+    other_reader: PartitionReader,
     snapshot: Option<SnapshotSource>,
     index: u64,
 }
@@ -107,8 +108,9 @@ impl Pair {
             [vec![2], vec![1, 2]].into_iter().flat_map(|view| [7, 9].map(|id| (FeatureGroupId(id), view.clone())));
         let column_orders = Arc::new(ColumnOrders::by_views(views));
         let options = StoreOptions { index_seed: u64::MAX, column_orders, ..options };
-        let (other, _) = Partition::new(StoreOptions { column_group_bytes_max: 64, compaction_bytes_min: 1, ..options });
-        let mut pair = Self { one, other, reader, snapshot: None, index: 0 };
+        let (other, other_reader) =
+            Partition::new(StoreOptions { column_group_bytes_max: 64, compaction_bytes_min: 1, ..options });
+        let mut pair = Self { one, other, reader, other_reader, snapshot: None, index: 0 };
         [sample::product(), sample::visitor()].into_iter().for_each(|group| pair.apply(&Command::Define(group)));
         pair
     }
@@ -122,7 +124,7 @@ impl Pair {
         self.index += 1;
         let index = LogIndex(self.index);
         if let Some(batch) = command.batch() {
-            assert_eq!(self.reader.admits(batch), self.one.reader().admits(batch));
+            assert_eq!(self.reader.admits(batch), self.other_reader.admits(batch), "equal state admits equally");
         }
         let outcome = self.one.apply(index, command);
         assert_eq!(self.other.apply(index, command), outcome, "equal commands have equal outcomes");
