@@ -76,7 +76,7 @@ impl<T: Transport> Client<T> {
         self.ask_added::<BackupExtended>("metadata update", command, RETRY_LIMIT).await.map(drop)
     }
 
-    /// The records of one project, or all. `None` before cluster version 15, which starts the list.
+    /// The revocation list of one project, or of all. `None` before cluster version 15, which introduced the list.
     ///
     /// # Errors
     /// [`AdminError`]: rejected unless the caller is an operator or owns the project.
@@ -91,7 +91,7 @@ impl<T: Transport> Client<T> {
         }
     }
 
-    /// Merges records into the list, in as many requests as it takes.
+    /// Merges entries into the revocation list, in as many requests as it takes.
     ///
     /// # Errors
     /// [`AdminError`]: rejected unless the caller is an operator. Repeating the call is safe.

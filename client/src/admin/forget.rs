@@ -42,7 +42,7 @@ const CONCURRENCY: usize = 4;
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Forgotten {
-    /// The ID of its record, from [`Client::forget_recorded`].
+    /// The ID under which the cluster tracks this erasure, if [`Client::forget_recorded`] registered it.
     pub id: Option<ErasureId>,
     /// The time of the erasure, in microseconds since 1970.
     pub erased_us: i64,
@@ -68,6 +68,7 @@ pub struct ErasedGroup {
     pub late_horizon_us: i64,
     /// Why rows may remain.
     pub error: Option<WriteError>,
+    /// The keys that had an event after the cutoff, each with the time of that event.
     later: Vec<(KeyHash, i64)>,
 }
 
@@ -107,8 +108,8 @@ impl<T: Transport> Client<T> {
         self.erase_keys(request, list, keys, self.cluster_time_us().await, None).await
     }
 
-    /// Like [`Self::forget`], but from cluster version 18 on it first adds a record, which the cluster finishes if the
-    /// call does not. That includes history and, from a home cluster, the members.
+    /// Like [`Self::forget`], but from cluster version 18 on it first registers the erasure, so that the cluster
+    /// finishes it if the call does not. That includes history tables and a home cluster's members.
     ///
     /// # Errors
     /// As for [`Self::forget`].
@@ -126,6 +127,7 @@ impl<T: Transport> Client<T> {
             let begin = ErasureUpdate::Begin(Arc::new((list.clone(), record.clone())));
             match or_empty(self.update_erasures(begin).await.map(Some))? {
                 None => return self.erase_keys(request, list, keys, record.erased_us, None).await,
+                // The cluster already uses another salt for this list, so the keys are hashed again.
                 Some(Some(salt)) => list.salt = salt,
                 Some(None) => break,
             }
@@ -202,7 +204,7 @@ impl<T: Transport> Client<T> {
         erased.error.filter(|_| !is_mirror).map_or(Ok(erased.rows), Err)
     }
 
-    /// The erasure stands either way, so a failed check lists every node.
+    /// The nodes that may not enforce the erasure yet. If the check fails, the erasure stands and all are listed.
     async fn unconfirmed(&self) -> BTreeMap<NodeId, String> {
         let all = |error: AdminError| self.map().nodes.iter().map(|node| (node.id, error.to_string())).collect();
         self.unconfirmed_nodes(DEADLINE).await.unwrap_or_else(all).into_iter().collect()

@@ -17,7 +17,7 @@ use stoa_protocol::{ErrorBody, ErrorCode};
 use crate::cluster::locate::{AsOf, project_of};
 use crate::{AdminError, CallError, Client};
 
-/// How long a list waits for a member, including the connection.
+/// How long a listing waits for a member cluster, including the time to connect.
 const MEMBER_LIMIT: Duration = Duration::from_secs(4);
 
 /// A result from several clusters.

@@ -24,7 +24,7 @@ const PING_LIMIT: Duration = Duration::from_secs(1);
 /// How long a node gets to confirm a metadata version.
 const CONFIRM_LIMIT: Duration = Duration::from_secs(3);
 
-/// How long a member has for its data health report. It covers one of its nodes being down.
+/// How long a member cluster has for its data health report. It allows for one of its nodes being down.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(6);
 
 impl<T: Transport> Client<T> {

@@ -75,7 +75,7 @@ impl<T: Transport> Client<T> {
         Ok(self.loads(group).await?.tables)
     }
 
-    /// Replaces the position with the same generation and location.
+    /// Stores how far a Delta table has been loaded. It replaces any position with the same generation and location.
     ///
     /// # Errors
     /// [`AdminError`]: rejected unless the generation is current or staged, and the caller may write it.
@@ -101,7 +101,7 @@ impl<T: Transport> Client<T> {
 }
 
 impl<T: Transport> RunningLoad<T> {
-    /// Changes the record. The cluster gets it with the next heartbeat.
+    /// Changes what is listed for this load. The cluster gets it with the next heartbeat.
     pub fn update(&self, change: impl FnOnce(&mut Load)) {
         self.recorder.load.send_modify(change);
     }

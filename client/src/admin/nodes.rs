@@ -106,7 +106,7 @@ impl<T: Transport> Client<T> {
         self.begin_repartition("split", RepartitionRequest::Split(partition), deadline).await
     }
 
-    /// Merges a partition with the next one of its set. Otherwise it is like [`split`](Self::split).
+    /// Merges a partition with the next one of its set. In other respects it is like [`split`](Self::split).
     ///
     /// # Errors
     /// As for [`split`](Self::split).

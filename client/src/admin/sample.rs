@@ -21,7 +21,7 @@ const NODE_LIMIT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, PartialEq, Default)]
 #[non_exhaustive]
 pub struct Sample {
-    /// The parts.
+    /// The parts, each sampled by one node.
     pub parts: Vec<SampleAnswer>,
     /// Partitions that no replica could sample.
     pub partitions_missing: BTreeSet<PartitionId>,

@@ -50,7 +50,8 @@ impl<T: Transport> Client<T> {
         self.ask_metadata_tagged("progress report", Kind::ReportSources.into(), request, deadline).await
     }
 
-    /// Stores a worker's checkpoints. Reports about other epochs, or sources that the caller may not run, are ignored.
+    /// Stores a worker's checkpoints. A report is ignored if its epoch (the ID of a source's checkpoints) is not the
+    /// current one, or if the caller may not run the source.
     ///
     /// # Errors
     /// [`AdminError`]. The report may have been stored, and can be sent again.

@@ -32,7 +32,7 @@ pub(crate) const ASSESSMENT_LIMIT: Duration = Duration::from_secs(4);
 const SILENCE_MAX: Duration = Duration::from_millis(600);
 
 /// For this long, about the length of an election, an unresponsive node gets a request only after it has responded to a
-/// ping. Otherwise the request would wait there while a new leader is ready.
+/// ping. Without the ping, the request could wait on a dead node while a new leader is ready.
 const PROBE_PERIOD: Duration = Duration::from_secs(2);
 const PROBE_LIMIT: Duration = Duration::from_millis(100);
 /// The timeout for [`Resend::AfterLongTimeout`]. It is long because a batch that is resent to a slow leader adds to the
@@ -194,7 +194,7 @@ fn call_metadata_leader<'a, T: Transport>(
 
 /// Finds the leader of a partition and sends it a request, retrying until the deadline.
 ///
-/// A request with an unknown outcome is resent only if `resend` allows that. Otherwise a shorter timeout would gain
+/// A request with an unknown outcome is resent only if `resend` allows that. If it does not, a short timeout gains
 /// nothing, so the attempt gets all of the remaining time. A slow commit must not make the client send the same batch
 /// repeatedly. A write therefore starts with the [adaptive timeout](crate::cluster::write_timeout), which doubles
 /// whenever a node that responds to other requests times out.
@@ -269,8 +269,8 @@ async fn search_leader<T: Transport>(
             Err(error) => error,
         };
         if error.refusal().is_some_and(|refusal| refusal.code == ErrorCode::Sealed) {
-            // Until the map replaces the partition, the seal may be lifted, and a copy that is still in transit may be
-            // applied.
+            // A split or merge has sealed the partition. Until the map replaces it, the seal may be lifted, and an
+            // earlier attempt that is still in transit may be applied.
             if routes.is_retired(partition) {
                 return Err(LeaderFailure {
                     last: error,

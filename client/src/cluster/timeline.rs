@@ -40,7 +40,7 @@ pub(crate) struct KnownTimelines {
     fetching: tokio::sync::Mutex<()>,
 }
 
-/// The current timeline, and a count of the responses from others.
+/// The current timeline in the low 32 bits, and the number of responses from other timelines in the high 32 bits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp(u64);
 
@@ -184,8 +184,8 @@ impl<T: Transport> Shared<T> {
         }
     }
 
-    /// Evaluates `status_in` on the known timelines. Unless the verdict is `Kept`, it fetches them again and repeats
-    /// that.
+    /// Evaluates `status_in` on the known timelines. Unless the result is `Kept`, it fetches them and evaluates it
+    /// again. Returns `Pending` if no node confirms the current timeline.
     pub(crate) async fn position_status(&self, status_in: impl Fn(&Timelines) -> PositionStatus) -> PositionStatus {
         if status_in(&self.timelines.all()) == PositionStatus::Kept {
             return PositionStatus::Kept;
@@ -226,7 +226,7 @@ impl<T: Transport> Shared<T> {
         )
     }
 
-    /// Fetches a node's timelines and map. Returns the timeline that it has confirmed.
+    /// Fetches a node's timelines and map. Returns the timeline in the response's header, which may be `NONE`.
     async fn fetch_timelines(&self, from: Peer, limit: Duration) -> Result<TimelineId, CallError> {
         let (mut request, mut confirmed) = (Tagged::from(Empty), TimelineId::NONE);
         request.fields.set(WANTS_TIMELINES, Some(&Empty));
@@ -249,7 +249,7 @@ impl<T: Transport> Shared<T> {
             Relation::Continues => self.switch_to(&mut known, received),
             Relation::Diverged => {
                 tracing::warn!("the cluster was rebuilt or rolled back; resolving names again");
-                // Before the version changes: a request that has the new version must see that its handle is outdated.
+                // Set the flag first: a request that has the new map version must see that its handle is outdated.
                 self.timelines.has_diverged.store(true, Ordering::Release);
                 self.switch_to(&mut known, received);
                 return self.replace_map(map);
@@ -264,7 +264,7 @@ impl<T: Transport> Shared<T> {
     }
 }
 
-/// Whether a timeline or a recovery lies between two versions.
+/// Whether two versions are so far apart that a new timeline or a recovery began between them.
 #[inline]
 pub(crate) fn is_version_jump(from: MapVersion, to: MapVersion) -> bool {
     to.0.saturating_sub(from.0) >= SKIPPED_VERSIONS_MIN
@@ -301,8 +301,8 @@ fn relate(
         return Relation::Continues;
     }
     // Nodes that `stoa recover` has abandoned can restart together, and must not win clients back.
-    let is_fenced = version.epoch() < seen.epoch() && (is_first || cached.overlaps(received));
-    match confirmed == TimelineId::NONE || cached.contains(received.current()) || is_fenced {
+    let is_abandoned = version.epoch() < seen.epoch() && (is_first || cached.overlaps(received));
+    match confirmed == TimelineId::NONE || cached.contains(received.current()) || is_abandoned {
         true => Relation::Behind,
         false => Relation::Diverged,
     }

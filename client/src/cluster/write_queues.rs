@@ -43,7 +43,7 @@ pub(crate) struct Queue {
 pub(crate) struct Waiting {
     pub(crate) batch: RowBatch,
     pub(crate) since: BootTime,
-    /// `None` tells the caller to send its batch alone.
+    /// Receives the outcome, or `None` if the combined batch was rejected and the caller must send its own alone.
     pub(crate) reply: oneshot::Sender<Option<Result<WriteAnswer, WriteError>>>,
 }
 

@@ -283,7 +283,7 @@ impl ViewAnswer {
         self.plan.groups.len()
     }
 
-    /// The groups that a row's key came from. None if the caller passed a null, because no link could change the
+    /// The groups that a row's key came from. Empty if the caller passed a null, because no link could change the
     /// result.
     fn link_groups(&self, row: usize, group: usize) -> impl Iterator<Item = usize> {
         let group = &self.plan.groups[group];

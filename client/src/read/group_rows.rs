@@ -9,7 +9,7 @@ use crate::read::answer::{Column, ViewAnswer};
 
 /// The rows of one stored group, located once for all its columns.
 pub(crate) struct GroupRows<'a> {
-    /// Empty where there is no row.
+    /// The bytes of each row, or an empty slice if the row was not found or got no response.
     rows: Vec<&'a [u8]>,
     /// The layout, if all rows have the same.
     layout: Option<&'a [BlockColumn]>,

@@ -157,14 +157,14 @@ struct SubRequest {
     state: State,
     /// The numbers of the unfinished requests that carry it.
     pending_requests: SmallVec<[u32; 3]>,
-    /// Nodes that failed in this round.
+    /// Nodes that failed in this round of attempts. A round ends with a pause once no untried replica is left.
     failed: Vec<NodeId>,
     attempts: u8,
     rounds: u8,
     /// When to ask again, after a pause.
     retry_at: Option<BootTime>,
     last_error: Option<Box<ErrorBody>>,
-    /// Set while a stale response is held back.
+    /// The search for a fresher replica. It is set while a stale response is kept as the fallback.
     search: Option<Box<FresherSearch>>,
 }
 
@@ -282,7 +282,7 @@ impl MultiGet {
         self.flush(now, context);
     }
 
-    /// Like [`MultiGet::start_from`], but sub-requests with a replica on the slot's node wait until the slot is due.
+    /// Like [`MultiGet::start_from`], but sub-requests with a replica on `node` wait until it has quota at `due`.
     pub(crate) fn start_at_slot(
         &mut self,
         first: usize,
@@ -300,7 +300,7 @@ impl MultiGet {
         self.flush(now, context);
     }
 
-    /// Its quota slot, if that is still in the future.
+    /// When and on which node the read will have quota, if that time is still in the future.
     pub(crate) fn slot(&self, now: BootTime) -> Option<QuotaSlot> {
         self.slot.filter(|(due, _)| *due > now)
     }
@@ -323,7 +323,7 @@ impl MultiGet {
         if results.iter().all(Result::is_ok) {
             context.peers.on_ping(node, true, now);
         }
-        let mut has_token = None;
+        let mut has_hedge_token = None;
         for (at, result) in sub_requests.into_iter().zip(results) {
             match result {
                 Ok(answer)
@@ -332,7 +332,7 @@ impl MultiGet {
                     self.compare_answer(at as usize, request, answer, now, context);
                 }
                 Ok(answer) => self.answered(at as usize, answer, now, context),
-                Err(error) => self.failed(at as usize, node, error, &mut has_token, now, context),
+                Err(error) => self.failed(at as usize, node, error, &mut has_hedge_token, now, context),
             }
         }
         self.flush(now, context);
@@ -396,9 +396,9 @@ impl MultiGet {
                 error
             }
         };
-        let mut has_token = None;
+        let mut has_hedge_token = None;
         for at in sub_requests {
-            self.failed(at as usize, node, error.clone(), &mut has_token, now, context);
+            self.failed(at as usize, node, error.clone(), &mut has_hedge_token, now, context);
         }
         self.flush(now, context);
     }
@@ -444,7 +444,7 @@ impl MultiGet {
         self.flush(now, context);
     }
 
-    /// Declares a chained read, in which the keys of a later round come from the responses of an earlier one. A
+    /// Declares a chained read, in which the keys of later sub-requests come from the responses to earlier ones. A
     /// sub-request then keeps its response, because keys may already have been derived from it.
     pub(crate) fn expect_rounds(&mut self) {
         self.is_chained = true;
@@ -570,6 +570,7 @@ impl MultiGet {
         }
     }
 
+    /// Marks a request as ended, and returns its sub-requests. `None` if it had already ended.
     fn end(&mut self, request: usize) -> Option<Indexes> {
         let ended = &mut self.requests[request];
         if std::mem::replace(&mut ended.ended, true) {
@@ -633,7 +634,7 @@ impl MultiGet {
         at: usize,
         node: NodeId,
         error: ErrorBody,
-        has_token: &mut Option<bool>,
+        has_hedge_token: &mut Option<bool>,
         now: BootTime,
         context: &mut ReadContext<'_>,
     ) {
@@ -645,7 +646,7 @@ impl MultiGet {
         let (code, map_version) = (error.code, error.map_version);
         let retry_after = Duration::from_millis(u64::from(error.retry_after_ms));
         let has_fallback = sub_request.search.is_some();
-        // A lagging replica may not know of a drop, so its response is no fallback then.
+        // `NotFound` overrides a fallback, because the lagging replica that sent it may not know of a drop.
         if code.class() == ErrorClass::Reject && (!has_fallback || code == ErrorCode::NotFound) {
             self.rejection = Some(error);
             return;
@@ -671,7 +672,7 @@ impl MultiGet {
                 return;
             }
             // Retries add to the overload, so retrying one response's sub-requests elsewhere costs one hedge token.
-            ErrorCode::Overloaded if !*has_token.get_or_insert_with(|| context.budget.spend()) => {
+            ErrorCode::Overloaded if !*has_hedge_token.get_or_insert_with(|| context.budget.spend()) => {
                 if has_fallback {
                     return self.fall_back(at, now, context);
                 }
@@ -724,7 +725,7 @@ impl MultiGet {
         }
     }
 
-    /// The best replica without a pending request for it, and whether that has not failed in this round.
+    /// The best replica that has no pending request for a sub-request. The flag is false if it failed in this round.
     fn choose(&self, at: usize, now: BootTime, context: &ReadContext<'_>) -> Option<(Route, bool)> {
         let sub_request = &self.sub_requests[at];
         let busy = |node| sub_request.pending_requests.iter().any(|&r| self.requests[r as usize].node == node);

@@ -68,7 +68,7 @@ impl<T: Transport> Redefinition<T> {
         this
     }
 
-    /// The client that reads use, once there has been a lookup.
+    /// The client that serves reads. `None` before the first lookup.
     pub(crate) fn client(&self) -> Option<Arc<Inner<T>>> {
         self.latest().map(|previous| previous.view.inner.clone())
     }

@@ -134,8 +134,8 @@ struct Chunk {
     partition: PartitionId,
     keys: Range<usize>,
     key_bytes: usize,
-    /// If they were divided by partition: the index of the parts in [`Split::entities`], which all groups of the entity
-    /// share.
+    /// If the keys were divided by partition: the index of the parts in [`Split::entities`], which all groups of the
+    /// entity share.
     divided: Option<usize>,
 }
 
@@ -151,7 +151,7 @@ impl Split {
         Self::build(unchained(plan)?, rows, (routes.map(), Some(routes)), None, &[])
     }
 
-    /// Leaves the `deferred` entities empty.
+    /// Splits `rows`, but leaves the entities in `deferred` empty, for `Deferred` to fill in.
     pub(crate) fn build(
         plan: &ViewPlan,
         rows: &Rows,
@@ -216,7 +216,6 @@ impl Split {
         }
     }
 
-    /// The partition of a key of a sub-request.
     pub(crate) fn partition_of(&self, plan: &ViewPlan, sub_request: usize, key: usize) -> PartitionId {
         let found = self.set_of(plan, sub_request).and_then(|set| set.partition_of(self.keys(sub_request)[key].hash));
         found.map_or(self.sections[sub_request].partition, |found| found.id)

@@ -86,7 +86,7 @@ pub struct View<T: Transport> {
     pub(crate) binding: Binding,
     /// How a request with [`Binding::Catalog`] names the view.
     catalog_id: Arc<str>,
-    /// With all stored columns.
+    /// The plan with all stored columns, including the hidden ones.
     plan: Arc<ViewPlan>,
     /// The plan without the hidden columns, if there are any.
     pub(crate) visible: Option<Arc<ViewPlan>>,
@@ -114,7 +114,6 @@ struct ViewState {
     gate: [MultiPartitionGate; 2],
 }
 
-/// One read.
 struct Read<'a> {
     options: &'a ReadOptions,
     started: BootTime,
@@ -129,7 +128,6 @@ struct Read<'a> {
 }
 
 impl Read<'_> {
-    /// The level that is sent to nodes.
     fn wire_level(&self) -> ReadLevel {
         match self.options.level {
             ReadLevel::Local { max_staleness: None, .. } => ReadLevel::REPORT_LAG,
@@ -148,7 +146,6 @@ impl<T: Transport> Clone for View<T> {
     }
 }
 
-/// A request to one node.
 struct Message {
     request: usize,
     to: Peer,
@@ -182,7 +179,7 @@ impl<T: Transport> View<T> {
         }
     }
 
-    /// A handle that follows the view's name.
+    /// A handle that switches to a new definition if the view is dropped and defined again.
     pub(crate) fn following_name(self) -> Self {
         Self {
             binding: Binding::Catalog,
@@ -526,7 +523,6 @@ impl<T: Transport> View<T> {
         (request, results)
     }
 
-    /// Reports the outcome of a request to the state machine.
     fn on_outcome(
         &self,
         machine: &mut MultiGet,

@@ -138,7 +138,7 @@ pub struct ArrowColumn {
 pub enum ArrowValues {
     /// Their bytes, or bits for `Bool`.
     Bytes(Vec<u8>),
-    /// The items of all lists. None is null.
+    /// The items of all lists. No item is null.
     Items(Box<ArrowColumn>),
 }
 

@@ -33,6 +33,7 @@ pub(crate) struct ChangeSource {
     /// Whether every replica has failed since the last successful response.
     pub(crate) is_stalled: bool,
     pub(crate) paused_until: BootTime,
+    /// The time of the last successful response.
     pub(crate) found_at: Option<BootTime>,
     /// The replicas that have failed. If the cause was log compaction, the value is the index after which the log
     /// begins.

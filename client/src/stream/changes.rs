@@ -277,7 +277,7 @@ impl<T: Transport> Changes<T> {
         self.partitions(|source| source.is_stalled)
     }
 
-    /// The longest time since a replica responded for a partition, once one has for each.
+    /// The longest time since any partition got a successful response. `None` until each has had one.
     pub fn silence(&self) -> Option<Duration> {
         self.sources.iter().map(|source| source.found_at).min().flatten().map(|at| self.now().since(at))
     }
@@ -389,7 +389,6 @@ impl<T: Transport> Changes<T> {
         self.unpassed.iter().find_map(|of| of.source(partition)).map(|(source, _)| source.index)
     }
 
-    /// Cancels the requests in flight.
     fn cancel_requests(&mut self) {
         (self.calls, self.busy_nodes) = (JoinSet::new(), BTreeSet::new());
         self.sources.iter_mut().for_each(|source| source.is_requested = false);

@@ -95,7 +95,7 @@ impl<T: Transport> BufferedWriter<T> {
         Ok(number)
     }
 
-    /// Its progress.
+    /// The current progress of the writer.
     pub fn status(&self) -> BufferStatus {
         self.shared.queues().status()
     }

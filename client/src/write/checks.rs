@@ -25,7 +25,8 @@ impl<T: Transport> Group<T> {
         self
     }
 
-    /// A handle whose writes carry a mark, as do those of the handles that its client opens.
+    /// A handle whose writes carry `mark`, which tells leaders that they belong to a load. Handles that its client
+    /// opens inherit the mark.
     #[must_use]
     pub fn marked(mut self, mark: WriteMark) -> Self {
         let shared = &self.client.inner.shared;

@@ -147,8 +147,8 @@ impl<T: Transport> GroupWriter<T> {
         if self.group.follows_name { self.write_by_name(rows).await } else { self.write_to_own_group(rows).await }
     }
 
-    /// Evaluates the [checks](Group::checker) without writing. Otherwise each leader rejects only its own batch, and
-    /// warnings are not returned. A rejection is also [reported](Group::report_checks).
+    /// Evaluates the [checks](Group::checker) without writing. Without this call, each leader rejects only its own
+    /// batch, and warnings are not returned. A rejection is also [reported](Group::report_checks).
     ///
     /// # Errors
     /// [`WriteError::Rows`] for the first row that a check rejects.

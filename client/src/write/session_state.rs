@@ -23,7 +23,6 @@ use stoa_protocol::{PartitionId, RowBatch};
 
 use crate::cluster::routes::Routes;
 
-/// The state of a session in one partition.
 #[derive(Debug)]
 pub(crate) struct SessionState {
     /// The last number known to be applied.

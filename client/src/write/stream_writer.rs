@@ -122,7 +122,7 @@ impl<T: Transport> StreamWriter<T> {
     /// If a batch was not acknowledged. Push all events since the last checkpoint again.
     pub async fn flush(&mut self) -> Result<usize, WriteError> {
         let mut skipped = 0;
-        // One at a time: a key that got a later batch first would skip the earlier one.
+        // Send one batch at a time: if a key's later events arrived first, its earlier ones would be skipped.
         for batch in self.take() {
             for part in self.writer.write_batch(&batch).await? {
                 skipped += part.result?.older.len();

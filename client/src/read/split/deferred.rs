@@ -1,4 +1,5 @@
-//! Adds sub-requests to a read for entities whose keys can be null, or come from links.
+//! Adds sub-requests to a read for entities whose keys can be null, or come from links (features whose values are keys
+//! of another entity).
 //!
 //! All rounds of a chained read share one [`Split`] and one [`MultiGet`], so no response is copied or merged.
 //!
@@ -106,7 +107,7 @@ impl<'a> Deferred<'a> {
                 key_of_row,
                 place_of_key: (0..FIRST_KEY).map(|key| (NO_SUB_REQUEST, key)).collect(),
                 keys: Vec::new(),
-                // For the placeholders.
+                // An empty chunk, for the placeholder sub-requests that `finish` adds.
                 chunks: smallvec![Chunk { partition: PartitionId(0), keys: 0..0, key_bytes: 0, divided: None }],
             };
             plan.groups_of(at).zip(0..).for_each(|((group, _), offset)| split.first_section[group] = offset);

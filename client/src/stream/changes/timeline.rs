@@ -37,7 +37,7 @@ impl<T: Transport> Client<T> {
         }
     }
 
-    /// The position before everything that the current timeline has written, unless that is pending.
+    /// The position before everything that the current timeline has written, or `None` if that is not known yet.
     fn timeline_start(&self, group: &FeatureGroup) -> Option<ChangePosition> {
         let (known, map) = (self.inner.shared.timelines.all(), self.map());
         let mut start = ChangePosition::start(map.cluster, group.id, map.set(group.set)?);
@@ -63,7 +63,7 @@ impl<T: Transport> Changes<T> {
         self.position.timeline() == self.client.inner.shared.timelines.current()
     }
 
-    /// Returns false while the cluster cannot decide yet whether the position was lost.
+    /// Moves the stream to the current timeline. Returns false while it is not known yet where the stream continues.
     pub(super) async fn enter_timeline(&mut self) -> Result<bool, ChangesError> {
         let shared = self.client.inner.shared.clone();
         let (timeline, position) = (shared.timelines.current(), &self.position);

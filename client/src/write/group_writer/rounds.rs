@@ -18,8 +18,8 @@ use crate::write::writer::is_sealed;
 const ROUNDS_MAX: usize = 3;
 
 impl<T: Transport> GroupWriter<T> {
-    /// Writes the rows of a batch that was built for partitions which may have been split or merged since. Otherwise it
-    /// is like [`write_rows`](Self::write_rows). The batch may have any features of the group.
+    /// Writes the rows of a batch that was built for partitions which may have been split or merged since. In other
+    /// respects it is like [`write_rows`](Self::write_rows). The batch may have any features of the group.
     ///
     /// # Errors
     /// [`WriteError::NoPartition`] if the map has none for the group; nothing was sent then.

@@ -31,7 +31,7 @@ pub(super) struct Buffer {
     paused_until: Option<BootTime>,
     /// No rows are accepted while this is not empty, which bounds its size.
     failed: Vec<FailedRows>,
-    /// How often failed rows were taken, and the error at the last time.
+    /// The number of `take_failed` calls that returned rows, and the error that the last of them cleared.
     taken: (u64, Option<BufferError>),
 }
 
@@ -82,7 +82,7 @@ impl Buffer {
         std::mem::take(&mut self.failed)
     }
 
-    /// Returns whether [`Self::start`] or [`Self::wake_at`] may have changed.
+    /// Adds a row. Returns whether the result of [`Self::start`] or [`Self::wake_at`] may have changed.
     pub fn add(&mut self, group: &FeatureGroup, row: &Row<'_>, now: impl Fn() -> BootTime) -> Result<bool, RowsError> {
         let partition = self.queues.partition_of(row.key);
         let open = self.open.entry(partition).or_insert_with(|| OpenBatches::new(group, now()));
@@ -150,8 +150,8 @@ impl Buffer {
         self.paused_until.or_else(|| self.waiting().map(|(_, due)| due).min())
     }
 
-    /// Records the outcome of a request. If the whole partition has failed, the rows queued behind it fail too.
-    /// Otherwise a flush would wait for one deadline after another.
+    /// Records the outcome of a request. If the whole partition has failed, the rows queued behind the request fail
+    /// too, so that a flush does not wait for one deadline after another.
     pub fn finish(&mut self, request: &Request, failed: Vec<FailedRows>) {
         let partition = request.partition();
         self.in_flight.remove(&partition);

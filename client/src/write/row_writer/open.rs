@@ -47,7 +47,7 @@ impl OpenBatches {
         self.bytes >= REQUEST_BYTES_MAX || self.batches.len() >= BATCHES_MAX
     }
 
-    /// An invalid row changes nothing.
+    /// Adds a row to an open batch, or to a new one. An invalid row changes nothing.
     pub fn add(&mut self, group: &FeatureGroup, row: &Row<'_>) -> Result<(), RowsError> {
         let order_key = (partition_hash(row.key), if self.has_event_id { 0 } else { row.event_time });
         let after = self.last.get(&order_key).copied();
