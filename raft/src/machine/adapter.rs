@@ -32,7 +32,7 @@ pub struct StateMachine {
     pub(crate) builds: Arc<BuildStatus>,
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// Notified when the machine has been restored.
+    /// Notified after each restore from a snapshot, so that hydration starts.
     pub(crate) restored: Arc<Notify>,
     turns: ApplyScheduler,
     background: Background,
@@ -217,12 +217,12 @@ impl RaftStateMachine<StoaTypes> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotHandle) -> Result<(), io::Error> {
         let snapshot = self.snapshots.adopt(snapshot).await?;
         restore(self.machine.as_mut(), &snapshot).await?;
-        // A new replica verifies the chunks now, or its first reads would each verify many. An existing replica must
-        // not wait for that.
+        // A new replica verifies the chunks now, so that its first reads need not each verify many. A replica that has
+        // already applied entries must not be delayed, and leaves verification to its readers.
         while self.applied.is_none()
             && let (true, cost) = self.background.measure(|| self.machine.verify_next_chunk())
         {
-            // The sender's request has a timeout, so this does not wait for the budget.
+            // The sender's request has a timeout, so charge the background budget without waiting for it.
             self.background.charge_cpu(cost);
             stoa_env::sleep(VERIFY_PAUSE).await;
         }
@@ -313,9 +313,9 @@ impl RaftSnapshotBuilder<StoaTypes> for SnapshotBuilder {
 }
 
 impl SnapshotBuilder {
-    /// The result of a build for Raft, which reads only the metadata. It must not claim more than this build covers:
-    /// `newest` may be a snapshot from the leader that is on disk but not installed yet, and Raft would never install
-    /// one that it believes it has built.
+    /// The result of a build for Raft, which reads only the metadata. The metadata must not claim more than this build
+    /// covers: `newest` may be a snapshot from the leader that is on disk but not installed yet, and Raft would never
+    /// install one that it believes it has built.
     fn build_result(&self, newest: SnapshotHandle) -> SnapshotOf<StoaTypes, SnapshotHandle> {
         let meta = std::cmp::min_by_key(&newest.meta, &self.meta, |meta| log_order(meta.last_log_id.as_ref())).clone();
         Snapshot { meta, snapshot: newest }

@@ -57,7 +57,7 @@ struct Saved {
 }
 
 impl ApplyResults {
-    /// Records the outcome of an entry. One that took effect needs no memory or lock.
+    /// Remembers which writes of an entry were skipped. An entry without any needs no memory or lock.
     #[inline]
     pub(crate) fn record(&self, index: LogIndex, outcome: &Outcome) {
         let is_skipped = |outcome: &Outcome| match outcome {
@@ -104,8 +104,8 @@ impl ApplyResults {
         self.lock().retained_after
     }
 
-    /// Saves the results before a snapshot that ends at `through`, if the log is retained. A failure is only logged,
-    /// because it must not block log compaction.
+    /// Call before writing a snapshot that ends at `through`. Saves the results if a consumer retains the log. A
+    /// failure is only logged, because it must not block log compaction.
     pub(crate) async fn save(&self, disk: &BoxedDisk, dir: &Path, through: LogIndex) {
         let Some(bytes) = self.encode(through) else { return };
         if let Err(error) = replace_file(disk, dir, DRAFT, FILE, bytes).await {

@@ -76,7 +76,7 @@ pub trait Machine: Any + Send + Sync {
     /// Applies the command at `index`. Indexes increase; entries without a command go to [`Machine::skip`].
     fn apply(&mut self, index: LogIndex, command: &Bytes) -> Result<Bytes, ApplyError>;
 
-    /// The record of rejected and duplicate entries. Only a state machine with change streams needs one.
+    /// Tracks which entries were rejected or were duplicates. Only a state machine with change streams needs this.
     fn apply_results(&self) -> Arc<ApplyResults> {
         Arc::default()
     }

@@ -25,7 +25,6 @@ const UNKNOWN: i64 = i64::MIN;
 /// The partition time, in microseconds since 1970.
 #[derive(Debug)]
 pub(crate) struct PartitionTime {
-    /// Whether any rows of the partition expire.
     expires: AtomicBool,
     /// The partition time minus the boot time, as of the last timestamp.
     offset: AtomicI64,
@@ -33,7 +32,7 @@ pub(crate) struct PartitionTime {
     advanced_at: AtomicI64,
     /// The highest time returned so far, which keeps the result monotonic.
     returned_max: AtomicI64,
-    /// The boot time of the last leap.
+    /// The boot time of the last leap, which is a timestamp more than `LEAP_US_MIN` ahead of the estimate.
     leapt_at: AtomicI64,
     /// Whether the time was ever set back.
     rewound: AtomicBool,

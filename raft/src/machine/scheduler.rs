@@ -57,8 +57,8 @@ impl Turn<'_> {
             (self.permit, self.left) = (permits.acquire().await.ok(), TURN_BYTES);
             if applied.load(Ordering::Relaxed) + bytes > TURN_BYTES {
                 applied.store(0, Ordering::Relaxed);
-                // Yield while holding the permit. Otherwise the next group would take it, and no other task would get
-                // ahead.
+                // Yield while holding the permit. If it were released, the next group would apply before other tasks
+                // run.
                 tokio::task::yield_now().await;
             }
         }

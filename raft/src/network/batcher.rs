@@ -1,9 +1,9 @@
 //! Batches the Raft requests that all groups send to one peer. [`super::batch`] has the wire format.
 //!
-//! A request is sent immediately if no batch is in flight in its route. Otherwise it waits until that batch is
-//! answered, its own batch is full, or [`LINGER`] has passed. So batches grow with the load, and a lost batch delays
-//! the next only briefly. Each link between two replicas has one request outstanding at a time, which bounds the
-//! queues.
+//! A request is sent immediately if no batch is in flight on its route (the same peer, channel and timeout, with slow
+//! links kept apart). Otherwise it waits until that batch is answered, its own batch is full, or [`LINGER`] has passed.
+//! So batches grow with the load, and a lost batch delays the next only briefly. Each link between two replicas has one
+//! request outstanding at a time, which bounds the queues.
 //!
 //! An overloaded node can need longer than one heartbeat interval to respond. Timing out then would cause retries that
 //! keep every group awake, so the node [extends the timeouts](MessageBatcher::set_extra_timeout) while many groups are
@@ -47,8 +47,8 @@ pub(crate) struct Route {
     pub channel: Channel,
     /// The timeout of each request, excluding the time to transfer its entries.
     pub timeout: Duration,
-    /// Whether the link's last response missed its batch. Slow links share a route, so that they do not delay the
-    /// others.
+    /// Whether the link's last response was not ready when the peer answered the batch. Slow links share a route, so
+    /// that they do not delay the others.
     pub is_slow: bool,
 }
 
@@ -228,8 +228,7 @@ async fn run_route(peers: Peers, route: Route, queue: Arc<RouteQueue>, extra_us:
     }
 }
 
-/// Sends one batch and distributes its responses. `unacked` counts the entries of the route's unanswered
-/// batches.
+/// Sends one batch and distributes its responses. `unacked` is the bytes of entries in the route's unanswered batches.
 async fn send(peers: &Peers, route: Route, (requests, bytes): (Vec<PendingRequest>, usize), unacked: &AtomicUsize) {
     let mut body = FramedBody::with_capacity(requests.len() * REQUEST_BYTES + bytes);
     let mut callers = Vec::with_capacity(requests.len());

@@ -55,8 +55,8 @@ use crate::snapshot::handle::SnapshotHandle;
 /// receiver continues the installation, and answers the new request when it has finished.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How often a chunk is sent before the transfer is aborted. If the leader has a newer snapshot by then, everything
-/// sent so far is wasted.
+/// How many times a chunk is sent before the transfer is aborted. If the leader has a newer snapshot by then,
+/// everything sent so far is wasted.
 const CHUNK_ATTEMPTS: u32 = 8;
 
 /// The delay before a chunk is sent again. It doubles with each attempt, up to [`CHUNK_PAUSE_MAX`].
@@ -95,7 +95,6 @@ pub const APPEND_RATE_MIN: usize = 1 << 20;
 /// The initial window, which takes a quarter of a second at the slowest rate.
 const WINDOW_BYTES_FIRST: usize = 256 << 10;
 
-/// The smallest window.
 const WINDOW_BYTES_MIN: usize = 16 << 10;
 
 const _: () = assert!(WINDOW_BYTES_MIN <= WINDOW_BYTES_FIRST && WINDOW_BYTES_FIRST <= REPLICATION_BYTES_MAX);
@@ -187,7 +186,7 @@ pub struct ReplicaLink {
     envelope: Envelope,
     node: NodeId,
     window: Window,
-    /// Whether the last response missed its batch.
+    /// Whether the last response was not ready when the peer answered the batch that carried the request.
     is_slow: bool,
     /// Whether the peer rejected the last request, as it does until its replica has started.
     is_refused: bool,
@@ -386,7 +385,8 @@ impl ReplicaLink {
         self.call(Channel::Snapshot, call.clone(), transfer_timeout(call)).await
     }
 
-    /// Records what the follower has acknowledged, and rejects a response that contradicts an earlier acknowledgement.
+    /// Remembers what the follower has acknowledged, and rejects a response that contradicts an earlier
+    /// acknowledgement. The request had the entries after `before`, up to `last`.
     fn check_response(
         &self,
         response: AppendResponse,
@@ -528,8 +528,8 @@ impl RaftNetworkV2<StoaTypes> for ReplicaLink {
     {
         let next = |(mut input, batcher): (futures_util::stream::Fuse<S>, MessageBatcher)| async move {
             let mut append = input.next().await?;
-            // The next append of the stream starts where the empty one does and carries its commit index, so it can
-            // replace it. Openraft applies a response to all earlier requests.
+            // The next append of the stream starts where the empty one does and carries its commit index, so it can be
+            // sent in place of the empty one. Openraft applies a response to all earlier requests.
             if append.entries.is_empty()
                 && batcher.appends_in_flight() >= BUSY_APPENDS
                 && let Ok(Some(next)) = stoa_env::timeout(COMMIT_LINGER, input.next()).await

@@ -4,8 +4,8 @@
 //! commit.
 //!
 //! The leader retains a bounded amount of log for a learner. A transfer that is too slow for the group's writes would
-//! end with the log purged, and start over forever. So each has a [`Schedule`] that follows the growth of the log, and
-//! does not wait while it is behind that schedule.
+//! end with the log purged, and start over forever. So each transfer has a [`Schedule`] that follows the growth of the
+//! log, and does not wait while it is behind that schedule.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -22,7 +22,7 @@ use crate::network::throttle::Throttle;
 
 /// A transfer may always run this many times as fast as the log grows.
 const SPEEDUP_MIN: u64 = 2;
-/// A transfer must be fast enough that this many fit in the time that the retained log covers: one that started too
+/// This many snapshot transfers must fit in the time that writes take to fill the retained log: one that started too
 /// late, its repetition, and a margin.
 const TRANSFERS_RETAINED: u64 = 3;
 

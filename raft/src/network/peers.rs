@@ -96,7 +96,7 @@ impl Peers {
         }
     }
 
-    /// The recovery epochs of this node and its peers.
+    /// The epochs of this node and its peers. Each recovery from a permanent loss of quorum starts a new epoch.
     #[inline]
     pub fn epochs(&self) -> &Epochs {
         &self.epochs

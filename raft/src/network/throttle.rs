@@ -14,13 +14,12 @@ use crate::snapshot::manifest::CHUNK_BYTES_MAX;
 /// Unused time that carries over, to make up for timers that fire late.
 const BURST: Duration = Duration::from_millis(2);
 const SLICE_BYTES_MIN: u64 = 64 << 10;
-/// The background budget slows no transfer below this rate. Otherwise each of its small messages would wait for a whole
-/// chunk of every snapshot that is being written.
+/// The background budget slows no transfer below this rate. Without this minimum, each small message of a transfer
+/// would wait for a whole chunk of every snapshot that is being written.
 const BUDGETED_BYTES_PER_S_MIN: u64 = 4 << 20;
 /// How long a receiver holds a reservation request before it tells the sender to ask again.
 pub(crate) const RESERVE_WAIT: Duration = Duration::from_millis(500);
 
-/// Clones share the limit.
 #[derive(Clone)]
 pub(crate) struct Throttle(Arc<Shared>);
 
@@ -28,6 +27,7 @@ pub(crate) struct Throttle(Arc<Shared>);
 struct Shared {
     background: Background,
     bytes_per_s: AtomicU64,
+    /// Whether all nodes understand reservations and snapshot slices.
     flow_control: AtomicBool,
     /// When the next bytes may pass. Waiters queue on the lock, so one that is cancelled uses no quota.
     next_send: Mutex<BootTime>,

@@ -102,7 +102,7 @@ impl Replica {
     }
 
     /// On the leader, the match index of the slowest member that lags by at most `lagging_max`. Entries after it must
-    /// be kept, so `Some(None)` means that nothing may be purged.
+    /// be kept, so `Some(None)` means that nothing may be purged. `None` means that no member holds back the purge.
     fn slowest_match_index(&self, purged: Option<u64>, lagging_max: u64) -> Option<Option<u64>> {
         let metrics = self.metrics();
         let matched = metrics.replication.iter().flat_map(|members| members.values());

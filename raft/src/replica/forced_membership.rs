@@ -1,7 +1,8 @@
 //! Replaces the voters of a Raft group that has permanently lost its quorum, bypassing joint consensus.
 //!
-//! The change is written before Raft starts, with the first term of the recovery's epoch. No election reaches that
-//! term, so the log itself shows whether the change was made, and it wins against the log of every older replica.
+//! Each such recovery starts an *epoch*, a new range of `EPOCH_LENGTH` terms. The change is written before Raft starts,
+//! with the first term of that range. No election reaches that term, so the log itself shows whether the change was
+//! made, and is more up to date than the log of every replica from an earlier epoch.
 
 use std::io;
 use std::sync::Arc;

@@ -15,8 +15,8 @@ const LAG_MAX: u64 = 128;
 
 impl Replica {
     /// Transfers leadership to a voter, and returns whether the transfer began. Under a write load, no follower ever
-    /// has the whole log, so this pauses proposals. They resume if the target does not catch up, and are otherwise
-    /// redirected to the new leader.
+    /// has the whole log, so this pauses proposals. They resume here if the target does not catch up, and are
+    /// redirected to it if it takes over.
     pub async fn transfer_leadership(&self, to: ReplicaId) -> bool {
         if !self.is_leader() || self.lag_of(to).is_none_or(|lag| lag > LAG_MAX) || !self.is_responsive(to).await {
             return false;
@@ -93,9 +93,9 @@ impl Replica {
         .await;
     }
 
-    /// Call once per tick. When the leader's lease has expired, one designated follower campaigns before any Raft timer
-    /// fires. With random timeouts alone, some of the dozens of groups that lose their leader together would split the
-    /// vote and need a second election.
+    /// Call once per coalesced heartbeat. When the leader's lease has expired, one designated follower campaigns before
+    /// any Raft timer fires. With random timeouts alone, some of the dozens of groups that lose their leader together
+    /// would split the vote and need a second election.
     pub async fn campaign_if_first(&self, may_campaign: impl FnOnce() -> bool) {
         if !self.with_quiescence(|state, now| state.should_campaign_early(now))
             || self.is_leader()

@@ -33,8 +33,8 @@ use stoa_protocol::{ErrorBody, ErrorCode, LogIndex, NodeId, ReplicaId};
 use crate::log::types::{LogId, Member, Membership};
 use crate::replica::Replica;
 
-/// A learner counts as caught up if it lacks at most this many entries, which is one append. It receives them while the
-/// voters change.
+/// A learner counts as caught up if it lacks at most this many entries, which is one append. The learner receives those
+/// entries while the voters change.
 const LAG_MAX: u64 = 256;
 
 /// How often [`Replica::check_removable`] checks the progress of the other voters.
@@ -134,8 +134,8 @@ impl Replica {
         members.voters.iter().flatten().chain(&members.learners).any(|(id, _)| *id == self.id())
     }
 
-    /// Performs the next step of a move, if this replica is the leader and a step is possible. The caller must report
-    /// the returned step to the metadata group.
+    /// Performs the next step of a move, if this replica is the leader and a step is possible. Returns `Some` if the
+    /// new replica has caught up or replaced the old one; the caller must report that to the metadata group.
     pub async fn drive_move(&self, moved: &MoveInfo, timeout: Duration) -> Result<Option<MoveStep>, ErrorBody> {
         let Some((at, step)) = self.derive_step(moved) else { return Ok(None) };
         match step {

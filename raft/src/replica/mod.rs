@@ -120,7 +120,7 @@ impl Replica {
         Self::start_with(env, partition, id, machine, recovered, None).await
     }
 
-    /// Like [`start`](Self::start), with the membership that a recovery has decided, if any.
+    /// Like [`start`](Self::start), with the voters that a recovery from a lost quorum has chosen, if any.
     pub async fn start_with(
         env: &ReplicaEnvironment,
         partition: PartitionId,
@@ -334,8 +334,8 @@ impl Replica {
         ErrorBody::new(ErrorCode::Halted, format!("partition {}: {why}", self.partition))
     }
 
-    /// The reason why the Raft core has stopped, if it has. Callers must then not use it, because every call would log
-    /// another error.
+    /// The reason why the Raft core has stopped, if it has. Callers must then not use the core, because every call
+    /// would log another error.
     pub(crate) fn fatal_error(&self) -> Option<String> {
         self.metrics().running_state.as_ref().err().map(ToString::to_string)
     }

@@ -1,5 +1,5 @@
 //! Removes everything that a replica stores from before a log index, so that erased rows leave the disk. Each call
-//! takes one step, and the node repeats them until they are done.
+//! takes one step, and the node repeats the calls until nothing is left.
 
 use std::io;
 

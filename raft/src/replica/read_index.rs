@@ -51,7 +51,7 @@ impl Replica {
         // `timeout`.
         let (_waiter, may_quiesce) = self.await_heartbeat();
         let sends_heartbeat = by != ConfirmBy::Heartbeat || may_quiesce;
-        // Staleness refreshes confirm by heartbeat, and must not keep a group awake.
+        // Requests that only refresh a replica's staleness bound confirm by heartbeat, and must not keep a group awake.
         if by != ConfirmBy::Heartbeat {
             self.keep_awake();
         }

@@ -44,7 +44,7 @@ tokio::task_local! {
 #[derive(Debug, Clone, Copy, Default)]
 struct TimerGrid {
     period: Duration,
-    /// The offset of the instants.
+    /// How long before each multiple of `period` the timers fire.
     phase: Duration,
     /// Added to openraft's request timeouts, which only cause warnings. Our own timeouts end the requests, and may be
     /// this much longer.

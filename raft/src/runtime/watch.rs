@@ -110,7 +110,7 @@ impl<T> Receiver<T> {
     async fn next_change(&mut self) -> Result<(), RecvError> {
         loop {
             // The order matters: no change after the check is missed, and the last change is reported before the
-            // closure.
+            // channel is reported as closed.
             let changed = self.shared.changed.notified();
             let has_ended = self.shared.senders.load(Ordering::SeqCst) == 0;
             let version = self.shared.version();

@@ -1,4 +1,4 @@
-//! Reads or maps the chunks of a complete snapshot.
+//! Reads or maps the chunks of a complete snapshot. One chunk of the state machine can span several chunk files.
 
 use std::io;
 use std::ops::Range;
@@ -30,6 +30,7 @@ pub struct SnapshotHandle {
     /// Identifies the store that holds it, by pointer equality.
     pub(super) owner: Arc<AtomicU64>,
     pub(super) dir: PathBuf,
+    /// Its reference count is the number of handles to this snapshot.
     pub(super) in_use: Arc<()>,
     /// Set once a chunk is found damaged, so that no later snapshot reuses any of its files.
     pub(super) damaged: Arc<AtomicBool>,
@@ -158,7 +159,6 @@ impl Drop for MapPermit {
     }
 }
 
-/// A mapped file and its permit.
 struct Mapped<M> {
     map: Arc<M>,
     _permit: MapPermit,

@@ -42,7 +42,6 @@ const SUPERSEDED_MAX: usize = 8;
 pub struct SnapshotStore {
     pub disk: BoxedDisk,
     pub partition: PartitionId,
-    /// The directory of the group.
     pub dir: PathBuf,
     next: Arc<AtomicU64>,
     inventory: Arc<Mutex<Inventory>>,
@@ -55,7 +54,6 @@ struct Inventory {
     superseded: Vec<SnapshotHandle>,
     /// Set when the replica has stopped. No snapshot is started or completed afterwards.
     closed: bool,
-    /// Tracks the number of superseded snapshots.
     gauge: Gauge,
 }
 
@@ -211,7 +209,8 @@ impl SnapshotStore {
         handle.dir = dir;
         let (superseded, result) = match synced {
             Ok(()) => (inventory.newest.replace(handle.clone()), Ok(handle)),
-            // The snapshot may not be durable, so it must not be used. Otherwise it would stay until the next start.
+            // The snapshot may not be durable and must not be used. Treat it as superseded, so that it is removed
+            // before the next start.
             Err(error) => (Some(handle), Err(error)),
         };
         inventory.superseded.extend(superseded);

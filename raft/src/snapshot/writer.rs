@@ -18,8 +18,8 @@ use crate::snapshot::store::SnapshotStore;
 
 /// A reused file is verified again by one in this many of the snapshots that reuse it.
 pub(super) const REUSE_VERIFY_PERIOD: u64 = 8;
-/// Verification becomes rarer if a snapshot would otherwise read more than this on average. Its cost should follow the
-/// amount of change, not the size of the partition.
+/// Verification becomes rarer if a snapshot would otherwise read more than this on average. The cost of a snapshot
+/// should follow the amount of change, not the size of the partition.
 const REUSE_VERIFY_BYTES: u64 = 512 << 10;
 /// The number of hard links that are requested concurrently. One at a time, each would wait for a disk thread and then
 /// for a runtime thread.

@@ -8,7 +8,6 @@ pub(super) use stoa_protocol::message::WalPosition as Position;
 
 use super::options::PAYLOAD_BYTES_MAX;
 
-/// The size of a frame header.
 pub(super) const HEADER_BYTES: usize = 80;
 /// Frames begin at multiples of this.
 pub(super) const ALIGN: usize = 8;
@@ -18,7 +17,6 @@ const CRC_AT: usize = 72;
 const _: () = assert!(HEADER_BYTES.is_multiple_of(ALIGN) && CRC_AT + 8 == HEADER_BYTES);
 const _: () = assert!(PAYLOAD_BYTES_MAX <= u32::MAX as usize);
 
-/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {

@@ -55,7 +55,6 @@ impl std::fmt::Display for Suspicion {
     }
 }
 
-/// The hard state of one group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct HardState {
     pub vote: Option<Bytes>,

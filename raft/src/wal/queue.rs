@@ -28,7 +28,6 @@ impl Payload {
     }
 }
 
-/// A request to the writer.
 #[derive(Debug)]
 pub(super) enum Request {
     Append(Vec<(u64, Payload)>),
@@ -122,7 +121,6 @@ struct State {
     stats: WalStats,
 }
 
-/// The result of polling the queue.
 pub(super) enum Taken {
     Ops(Vec<Op>),
     Nothing,
@@ -167,6 +165,7 @@ impl Queue {
         self.lock().admitted -= bytes;
     }
 
+    /// Queues a request. If the request is rejected, the error is returned and `done` is never called.
     pub(super) fn put(&self, group: u64, request: Request, mut done: Completion) -> Result<(), WalError> {
         let bytes = request.bytes();
         let closes = matches!(request, Request::Close);

@@ -84,6 +84,7 @@ pub(super) async fn load(disk: &WalDisk, dir: &Path, identity: WalIdentity) -> R
     Ok(walk.finish(dir, drafts))
 }
 
+/// Returns the sorted IDs of the segments, the paths of the drafts, and the highest ID of either kind.
 async fn names(disk: &WalDisk, dir: &Path) -> Result<(Vec<u64>, Vec<PathBuf>, u64), WalError> {
     let (mut ids, mut drafts, mut highest) = (Vec::new(), Vec::new(), 0);
     for name in disk.list(dir).await.map_err(|e| WalError::io(dir, e))? {
@@ -131,10 +132,11 @@ struct Walk {
     salt: u32,
     next_segment: u64,
     replay: Replay,
-    /// The segments since the start of the chain.
+    /// The chain: the segments since the last one whose header did not name the segment before it as its predecessor.
     chain: Vec<LoadedSegment>,
-    /// The segments that a later one replaces. `stale` has those before a break in the chain.
+    /// The segments that a later one replaces.
     superseded: Vec<u64>,
+    /// The segments before a break in the chain.
     stale: Vec<u64>,
     /// The last segment, if it is copied into the new one completely.
     replaced: Option<u64>,

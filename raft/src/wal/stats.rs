@@ -15,7 +15,7 @@ pub struct WalStats {
     pub pinning: Vec<u64>,
     /// The number of syncs.
     pub syncs: u64,
-    /// The number of frames that they made durable. The ratio to `syncs` shows how well group commit works.
+    /// The number of frames that syncs have made durable. The ratio to `syncs` shows how well group commit works.
     pub frames_synced: u64,
     /// The bytes that are queued or being written.
     pub queue_bytes: u64,
@@ -33,7 +33,7 @@ pub struct WalStats {
     pub groups_forgotten: u64,
     /// Whether a segment from before the last [rewrite](super::Wal::rewrite) is left.
     pub is_rewriting: bool,
-    /// Whether that segment is retained because of damage.
+    /// Whether a rewrite cannot finish, because a segment from before it is retained due to damage.
     pub is_rewrite_blocked: bool,
     /// Whether the disk is full, so that entries are rejected.
     pub full: bool,

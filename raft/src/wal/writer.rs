@@ -37,7 +37,7 @@ use super::{WalError, WalIdentity, WalOptions, is_full};
 const RESERVE: &str = "reserve";
 /// The name of the reserve file while it is being written.
 const RESERVE_DRAFT: &str = "reserve.new";
-/// The bytes of zeros per write.
+/// The bytes of zeros per write to the reserve file.
 const RESERVE_CHUNK: usize = 1 << 20;
 /// How long the writer waits before it tries to recreate the reserve, which is its test for free space. After a full
 /// disk, one more second of rejected proposals hardly matters.
@@ -54,7 +54,6 @@ struct Segment {
     bytes: u64,
     /// The size of its preamble, which is part of `bytes`.
     preamble: u64,
-    /// The entries of each group in this segment.
     entries_by_group: BTreeMap<u64, GroupEntries>,
 }
 
@@ -113,6 +112,7 @@ pub(super) struct Writer {
     file: WalFile,
     /// The frames that are encoded but not yet appended. The first will be written at `at`.
     buffer: FrameBuffer,
+    /// The number of frames encoded since the last sync.
     frames: u64,
     at: Position,
     durable: Position,
@@ -124,6 +124,7 @@ pub(super) struct Writer {
     oldest_damaged: Option<u64>,
     /// Segments before this one are cleaned regardless of how much of them is live.
     rewrite_before: u64,
+    /// Whether the reserve file exists.
     reserve: bool,
 }
 

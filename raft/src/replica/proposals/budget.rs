@@ -89,7 +89,7 @@ impl GroupBudget {
         Self { partition, node, count: Arc::new(count), bytes: Arc::new(bytes), gauges }
     }
 
-    /// Waits for up to `limit` until this group may wake.
+    /// Waits for up to `timeout` until this group may wake from quiescence.
     pub(crate) async fn wake(&self, timeout: Duration) -> Result<WakePermit, ErrorBody> {
         let permit = stoa_env::timeout(timeout, self.node.waking.clone().acquire_owned()).await;
         permit.ok().and_then(Result::ok).ok_or_else(|| {

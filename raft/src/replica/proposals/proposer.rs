@@ -63,7 +63,8 @@ impl Proposer {
         is_stalled.then_some(entry)
     }
 
-    /// Returns once Raft has the entry, or `None` if it has failed.
+    /// Passes the entry to Raft, and returns a future that answers its callers. Returns `None` if the WAL has rejected
+    /// the entry or Raft has stopped.
     async fn submit(&self, Draft { content, callers }: Draft) -> Option<InFlight<'_>> {
         let (first, command) = match content {
             Content::Encoded { first, command } => (first, command),

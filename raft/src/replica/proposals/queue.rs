@@ -23,7 +23,7 @@ pub(super) enum Content<W> {
 /// A future log entry.
 pub(super) struct Draft {
     pub content: Content<Pack>,
-    /// The callers in ticket order, one for each write.
+    /// The ticket number and caller of each write, in ascending order of the numbers.
     pub callers: Vec<(u64, Caller)>,
 }
 
@@ -62,8 +62,9 @@ impl Queue {
         let content = match proposal {
             Content::Encoded { first, command } => Content::Encoded { first, command },
             Content::Writes(write, metadata) => {
-                // All writes of a pack get the latest of their timestamps. That must not move a write past an erasure
-                // or a generation switch, so only writes with the same metadata version share a pack.
+                // All writes of a pack (one log entry) get the latest of their timestamps. That must not move a write
+                // past an erasure or a switch of its feature group's generation, so only writes with the same metadata
+                // version share a pack.
                 if let Some(Draft { content: Content::Writes(pack, version), callers }) = state.drafts.back_mut()
                     && *version == metadata
                     && pack.accepts(&write)

@@ -207,8 +207,8 @@ impl Replica {
         (HeartbeatWaiter(self), may_quiesce)
     }
 
-    /// Updates quiescence after Raft has responded to a peer, which resets its election timer. `leader_commit` is that
-    /// of an AppendEntries request.
+    /// Updates quiescence after Raft has responded to a peer, which resets its election timer. `leader_commit` is the
+    /// commit index in the request, if that was an AppendEntries.
     pub(crate) fn on_raft_response(&self, response: &RaftResponse, leader_commit: Option<u64>) {
         self.with_quiescence(|quiescence, now| {
             self.wake_if_log_changed(quiescence, now);

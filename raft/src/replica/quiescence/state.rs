@@ -56,13 +56,13 @@ pub(crate) struct Quiescence {
     answered: Option<BootTime>,
     /// When this leader last woke.
     woke_at: Option<BootTime>,
-    /// When this replica last heard from a leader, and how often it has campaigned since.
+    /// When this replica last heard from a leader, and how many times it has campaigned since.
     leader_contact: Option<(BootTime, u8)>,
-    /// Whether it has no reason to campaign before the next tick.
+    /// Whether this replica has no reason to campaign before the next tick.
     is_election_suppressed: bool,
     /// When it last became quiescent.
     quiesced_at: BootTime,
-    /// Whether its last quiescence was long.
+    /// Whether its last quiescence as the leader lasted at least `RaftTiming::quiesce_after`.
     is_rarely_woken: bool,
     /// Whether a request has woken it from a long quiescence, so that it may quiesce again before a heartbeat is due.
     skips_heartbeats: bool,
@@ -210,7 +210,7 @@ impl Quiescence {
     }
 
     /// How many of the other voters get a coalesced heartbeat. One reply bounds a follower's staleness, so it queries
-    /// only its leader if that answered last time.
+    /// only its leader if the leader answered last time.
     pub fn voters_to_query(&self, now: BootTime) -> usize {
         let follows = matches!(self.state, Some((Mode::Follower { .. }, _)));
         let is_recent = |sent_at| now.since(sent_at) <= self.timing.tick() * 3 / 2;
@@ -238,7 +238,7 @@ impl Quiescence {
         self.wake(now);
     }
 
-    /// Returns the rank of a quiescent follower whose election timeout has passed.
+    /// Returns this replica's rank (0 campaigns first) if it is a quiescent follower whose election timeout has passed.
     pub fn election_due(&self, now: BootTime) -> Option<u32> {
         let (Mode::Follower { rank }, _) = self.state? else { return None };
         // On average this waits as long as Raft's minimum election timeout, although it is checked only once per tick.

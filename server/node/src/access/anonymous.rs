@@ -14,7 +14,8 @@ use super::Access;
 pub(crate) const AUDIT_NAME: &str = "a client without a certificate";
 
 impl Access {
-    /// Authenticates a new connection. The error is a response that has neither the cluster's ID nor its map version.
+    /// Authenticates a new connection by its request. The error is the response to send, which reveals neither the
+    /// cluster's ID nor its map version, and is empty if the request cannot be decoded.
     pub(crate) fn authenticate_connection(&self, request: &Bytes) -> Result<(), Bytes> {
         let (header, body) = decode_frame(request).map_err(|_| Bytes::new())?;
         let mut input = Reader::new(&body);
@@ -31,8 +32,8 @@ impl Access {
         })
     }
 
-    /// Authenticates a request before it can wait, or get a response that certificate holders get without a check:
-    /// a ping, or the stored outcome of a request ID. Reads and writes start with their own check.
+    /// Authenticates a request without a certificate early: before it can wait, or get a response that has no other
+    /// check (a ping, or the stored outcome of a request ID). Reads and writes start with their own check.
     pub(crate) fn authenticate_request(
         &self,
         from: &PeerIdentity,

@@ -19,7 +19,7 @@ const RECORD_COVERS: Duration = Duration::from_secs(60);
 pub(crate) struct BulkAudit(Mutex<BTreeMap<[String; 3], BootTime>>);
 
 impl Access {
-    /// Records access to a project's rows before it happens, whatever the project's `audit_reads` says.
+    /// Audits the operation `what` on a project before it happens, whatever the project's `audit_reads` says.
     pub(crate) async fn audit_bulk(&self, who: &Principal, what: &str, project: &str) -> Result<(), ErrorBody> {
         let (key, now) = ([who.to_string(), what.to_owned(), project.to_owned()], self.ctx.now());
         if lock(&self.bulk_audit.0).get(&key).is_some_and(|at| now.since(*at) < RECORD_COVERS) {
