@@ -22,9 +22,8 @@ pub(crate) enum SequenceCheck {
     Gap(u64),
 }
 
-/// The last batch of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct LastStep {
+struct LastBatch {
     sequence: u64,
     index: LogIndex,
     /// The hash of the batch, to detect a sequence number that was used for two batches.
@@ -40,24 +39,24 @@ pub(crate) fn content_hash(batch: &RowBatch) -> u64 {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Sessions {
     /// Sorted by session ID. A vector is enough, because an insertion or eviction scans at most 48 KiB.
-    last: Vec<(u128, LastStep)>,
+    last: Vec<(u128, LastBatch)>,
     digest: u128,
 }
 
 impl Sessions {
-    /// The last batch applied for a session.
+    /// The sequence number and log index of a session's last batch. Both are 0 for an unknown session.
     pub fn answer(&self, session: u128) -> SessionAnswer {
         let none = SessionAnswer { last: 0, index: LogIndex(0) };
-        self.step(session).map_or(none, |step| SessionAnswer { last: step.sequence, index: step.index })
+        self.last_batch(session).map_or(none, |step| SessionAnswer { last: step.sequence, index: step.index })
     }
 
     /// Classifies a batch by its sequence number and content hash. Only the last batch's hash is stored, so an earlier
     /// number is a conflict: it could come from a second writer, whose rows must not be acknowledged. Only a sender
-    /// whose numbers always identify the same rows, such as a load, can treat that as success.
+    /// whose numbers always identify the same rows, such as a load, can treat a conflict as success.
     pub fn check_sequence(&self, step: SessionSequence, content: u64) -> SequenceCheck {
         let SessionAnswer { last, index } = self.answer(step.session);
         if step.sequence != 0 && step.sequence <= last {
-            let last_content = self.step(step.session).map(|last| last.content);
+            let last_content = self.last_batch(step.session).map(|last| last.content);
             match step.sequence == last && last_content == Some(content) {
                 true => SequenceCheck::Repeated(index),
                 false => SequenceCheck::Conflict,
@@ -71,7 +70,7 @@ impl Sessions {
 
     /// Records that a batch was applied at `index`, which is higher than that of all other batches.
     pub fn record(&mut self, step: SessionSequence, index: LogIndex, content: u64) {
-        let entry = LastStep { sequence: step.sequence, index, content };
+        let entry = LastBatch { sequence: step.sequence, index, content };
         self.digest = self.digest.wrapping_add(entry_digest(step.session, entry));
         if let Ok(at) = self.position(step.session) {
             let old = std::mem::replace(&mut self.last[at].1, entry);
@@ -90,7 +89,7 @@ impl Sessions {
 
     /// Adds a session from another partition, with no batches and at index 0. Such sessions are evicted first.
     pub fn inherit(&mut self, session: u128) {
-        if self.step(session).is_none() {
+        if self.last_batch(session).is_none() {
             self.record(SessionSequence { session, sequence: 0 }, LogIndex(0), 0);
         }
     }
@@ -100,7 +99,7 @@ impl Sessions {
         self.last.iter().map(|(session, _)| *session).collect()
     }
 
-    /// The most recently used session whose ID has this upper half.
+    /// The most recently used session whose ID has `prefix` as its upper 64 bits.
     pub fn newest_with(&self, prefix: u64) -> Option<u128> {
         let first = self.last.partition_point(|(session, _)| upper(*session) < prefix);
         let matching = self.last[first..].iter().take_while(|(session, _)| upper(*session) == prefix);
@@ -125,7 +124,7 @@ impl Sessions {
         self.last.binary_search_by_key(&session, |(session, _)| *session)
     }
 
-    fn step(&self, session: u128) -> Option<&LastStep> {
+    fn last_batch(&self, session: u128) -> Option<&LastBatch> {
         self.position(session).ok().map(|at| &self.last[at].1)
     }
 
@@ -185,14 +184,14 @@ impl Wire for Sessions {
     }
 }
 
-fn put_entry(session: u128, entry: LastStep, out: &mut Vec<u8>) {
+fn put_entry(session: u128, entry: LastBatch, out: &mut Vec<u8>) {
     session.put(out);
     entry.sequence.put(out);
     entry.index.put(out);
     entry.content.put(out);
 }
 
-fn entry_digest(session: u128, entry: LastStep) -> u128 {
+fn entry_digest(session: u128, entry: LastBatch) -> u128 {
     let mut bytes = Vec::with_capacity(40);
     put_entry(session, entry, &mut bytes);
     xxh3_128(&bytes)

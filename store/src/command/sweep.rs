@@ -1,4 +1,4 @@
-//! Sweeps physically remove tombstones past their retention, and rows that have been expired for that long.
+//! Sweeps physically remove tombstones past their retention, and rows that expired at least that long ago.
 //!
 //! A sweep is a log command, so all replicas remove the same rows at the same index. It specifies a time and a range of
 //! index hashes, which are equal on all replicas because they share the seed. The leader first

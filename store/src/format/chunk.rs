@@ -32,7 +32,7 @@ pub(super) const CHUNK_BYTES_MAX: usize = CHUNK_BYTES_CLOSED
     + (GROUP_FEATURES_MAX + 1) * (VALUE_BYTES_MAX + 5)
     + ENTRIES_BYTES_MAX;
 
-/// The largest entry table of a payload. The smallest row has 20 bytes.
+/// The largest entry table, which ends a row payload and has one entry per row. The smallest row has 20 bytes.
 const ENTRIES_BYTES_MAX: usize = 64 + (CHUNK_BYTES_CLOSED / 20 + 1) * ChunkLayout::Ranges.entry_bytes();
 
 /// How a feature group's rows are organized in chunks.
@@ -183,8 +183,8 @@ pub(crate) fn chunk_of_rows(bytes: &[u8], position: u32) -> Result<(ChunkKind, &
     }
 }
 
-/// The checksum of a frame, without rows that have their own. Returns `None` if the payload is too short for their
-/// entries.
+/// The checksum of a frame. In a row chunk of format 4 it skips the rows, whose checksums are in the entry table.
+/// Returns `None` if the payload is too short for that table.
 fn checksum(head: &[u8], (version, kind): (u16, u16), payload: &[u8]) -> Option<u32> {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(head);

@@ -11,12 +11,12 @@ use crate::layout::times::visit_times;
 use crate::memory::arena::ArenaRef;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// Values of the flags byte, which follows the row's sequence.
+/// Values of the flags byte, which follows the row's event time and sequence number.
 pub(crate) const WITHOUT_TIMES: u8 = 0;
 pub(crate) const TOMBSTONE: u8 = 1;
 /// The row's values are preceded by their per-value event times.
 pub(crate) const WITH_TIMES: u8 = 2;
-/// A removal marker in a delta: the key has no row, even if older runs contain one.
+/// A removal marker in a delta: the key has no row, even if the base or an older delta contains one.
 pub(crate) const REMOVED: u8 = 3;
 
 /// A row in the encoding described in docs/internals/snapshots.md.

@@ -47,7 +47,7 @@ impl FullRow {
         self.present.iter().all(|(at, mask)| row.bytes[*at as usize] & mask == *mask)
     }
 
-    /// Returns the runs of adjacent values, if the row is full and every value is 4 bytes wide.
+    /// Returns the slices of adjacent values, if the row is full and every value is 4 bytes wide.
     #[inline]
     pub fn fixed4<'a>(&self, row: &'a RowBuffer) -> Option<impl Iterator<Item = &'a [[u8; 4]]>> {
         let values = |span: &Range<u32>| row.bytes[span.start as usize..span.end as usize].as_chunks().0;

@@ -52,7 +52,6 @@ pub(crate) const FLAG_TIMES: u8 = 2;
 const STAMP_BYTES: usize = 8;
 const REFERENCE_BYTES: usize = 8;
 
-/// The location of a feature within a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FeatureLocation {
     pub ty: FeatureType,
@@ -73,7 +72,7 @@ pub(crate) struct FeatureLocation {
     pub validity_mask: u8,
     /// The bit that marks an explicit null, if the feature has a default.
     pub null: Option<BitLocation>,
-    /// Whether it had narrower types, so that values may be at an earlier location ([`LayoutPlan::earlier`]).
+    /// Whether the feature had narrower types, so that values may be at an earlier location ([`LayoutPlan::earlier`]).
     pub widened: bool,
     /// Whether the feature was dropped. Rows lose its value when they are next written.
     pub dropped: bool,
@@ -115,7 +114,6 @@ pub(crate) enum ValueForm {
     Evolved,
 }
 
-/// The location of a bit within a row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BitLocation {
     pub column_group: usize,
@@ -170,9 +168,8 @@ pub(crate) struct LayoutPlan {
     pub earlier: Vec<WideningHistory>,
     /// The defaults as reads return them, sorted by feature.
     pub defaults: Vec<(u16, Vec<u8>)>,
-    /// The features that were dropped.
     pub dropped: Vec<u16>,
-    /// Features from this one on are aggregates and their state.
+    /// The number of features that clients can write. The features after them are aggregates and their state.
     pub writable: usize,
     column_group_bytes_max: usize,
     /// A hash of the layout. Plans with equal fingerprints can share a compiled projection.

@@ -25,7 +25,7 @@ use stoa_protocol::{FeatureGroup, Wire};
 
 use crate::memory::report::vec_bytes;
 
-/// Orders the events of a key: the event time, then the source's sequence.
+/// Orders the events of a key: the event time, then the sequence number that the writer supplied.
 pub(crate) type EventStamp = (i64, u64);
 
 /// The size of the longest encoding, in which every feature has a different event.
@@ -84,7 +84,6 @@ impl FeatureSet {
         self.0.iter().all(|word| *word == 0)
     }
 
-    /// Whether this set contains all of `others`.
     pub fn contains_all(&self, others: &Self) -> bool {
         self.0.iter().zip(&others.0).all(|(word, other_word)| other_word & !word == 0)
     }
@@ -116,7 +115,7 @@ impl FeatureSet {
         self.combine(others, |word, other_word| *word &= !other_word)
     }
 
-    /// Appends the set, encoded as runs.
+    /// Appends the set, encoded as runs of consecutive feature numbers.
     fn put(&self, out: &mut Vec<u8>) {
         put_runs(self.iter(), out);
     }
@@ -128,7 +127,7 @@ impl FeatureSet {
 pub(crate) struct ImplicitTimes {
     /// The writable features that have not been dropped.
     pub live: FeatureSet,
-    /// In such rows, the features from this number on were never written.
+    /// In rows without per-value times, the features from this number on were never written.
     pub known_features: u16,
     /// The live features from `known_features` on.
     unknown: FeatureSet,
@@ -142,7 +141,7 @@ impl ImplicitTimes {
         Self { live, known_features, unknown }
     }
 
-    /// Whether such rows were written with all live features.
+    /// Whether rows without per-value times were written with all live features.
     pub fn covers_all_features(&self) -> bool {
         self.unknown.is_empty()
     }

@@ -154,9 +154,7 @@ mod opaque {
 
     use super::AtomicU64;
 
-    /// The size of a vector in bytes.
     const VECTOR_BYTES: usize = 16;
-    /// The size of a cache line in bytes.
     const LINE_BYTES: usize = 64;
 
     /// # Safety

@@ -31,7 +31,7 @@ use super::sync::{AtomicU64, AtomicUsize, Ordering, fence, yield_now};
 /// enlarges the state space.
 pub(crate) const READERS_MAX: usize = if cfg!(loom) { 2 } else { 128 };
 
-/// The [`Epochs::extra`] slots of new partitions.
+/// The number of [`Epochs::extra`] slots that each new partition gets.
 static EXTRA_SLOTS: std::sync::atomic::AtomicUsize = std::sync::atomic::AtomicUsize::new(0);
 
 /// Gives the partitions that this process creates from now on room for the cached readers of this many threads.
@@ -101,8 +101,8 @@ impl Epochs {
         OwnedGuard { slot: self.claim(self.preferred_slot()), epochs: self.clone() }
     }
 
-    /// Pins several partitions with a single fence. It never waits: it returns `None` unless each has a free slot near
-    /// the preferred one.
+    /// Pins several partitions with a single memory fence. It never waits: it returns `None` unless each has a free
+    /// slot near the preferred one.
     pub fn pin_all<'a>(all: impl ExactSizeIterator<Item = (&'a Self, usize)>) -> Option<Vec<Guard<'a>>> {
         const NEAR: usize = 4;
         let mut guards = Vec::with_capacity(all.len());
@@ -181,7 +181,8 @@ impl Epochs {
         self.current.0.load(Ordering::Relaxed)
     }
 
-    /// Advances the epoch and returns the lowest one that a reader holds, or `u64::MAX`. Only the writer may call this.
+    /// Advances the epoch and returns the lowest one that a reader holds, or `u64::MAX` if none does. Only the writer
+    /// may call this.
     pub(super) fn advance(&self) -> u64 {
         self.current.0.store(self.current() + 1, Ordering::Release);
         fence(Ordering::SeqCst);
@@ -202,7 +203,6 @@ pub(crate) struct Guard<'a> {
 }
 
 impl Guard<'_> {
-    /// Whether the guard belongs to these epochs.
     #[inline]
     pub fn belongs_to(&self, epochs: &Epochs) -> bool {
         std::ptr::eq(self.epochs, epochs)

@@ -14,7 +14,7 @@ pub struct MemoryReport {
     pub keys: u64,
     /// Index segments in use, and directories.
     pub index: u64,
-    /// Event times, validity bits and values in the column groups.
+    /// The column groups without their keys: event times, validity bits and values.
     pub lanes: u64,
     /// Slots of values and keys in the arena.
     pub arena: u64,

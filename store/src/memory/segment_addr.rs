@@ -1,6 +1,6 @@
 //! The address of an index segment. It is defined below the index because the garbage queue holds retired segments.
 
-/// The address of an index segment: its first unit and its unit count, which is a power of two.
+/// The address of an index segment: its first allocation unit and its number of units, which is a power of two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SegmentAddr(u32);
 
@@ -25,12 +25,10 @@ impl SegmentAddr {
         Self(number)
     }
 
-    /// The first unit.
     #[inline]
     pub fn first(self) -> u32 {
         self.0 >> SIZE_BITS
     }
-    /// The base 2 logarithm of the unit count.
     #[inline]
     pub fn units_log2(self) -> u32 {
         self.0 & ((1 << SIZE_BITS) - 1)

@@ -193,7 +193,6 @@ impl<'a> Slot<'a> {
         self.words
     }
 
-    /// Loads word number `at`.
     #[inline]
     pub fn word(self, at: usize) -> u64 {
         self.words[at].load(Ordering::Relaxed)

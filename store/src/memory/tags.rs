@@ -1,4 +1,4 @@
-//! Compares all tags of an index line at once: with SSE2 on x86_64, and as two words elsewhere.
+//! Compares all tags in one cache line of the index at once: with SSE2 on x86_64, and as two words elsewhere.
 //!
 //! A tag is one byte: 0 for an empty slot, and otherwise the top bit plus 7 hash bits. A line has twelve tags. The next
 //! four bytes hold a mark for each slot, which is two more hash bits. One in 128 entries for other keys matches the

@@ -55,7 +55,7 @@ impl Words {
                 memory: Memory::Extent(extent),
             }),
         };
-        // If mapping fails, the heap allocation will fail too and report the error.
+        // Small allocations use the heap. So do failed mappings: the heap then fails too, and reports the error.
         mapped.unwrap_or_else(|| Self::heap(count))
     }
 

@@ -129,13 +129,13 @@ impl Partition {
             }
             Command::WriteRemainder { stamp_us, step, content, batch } => {
                 self.raise_time(*stamp_us);
-                self.write_step(index, (*step, *content), batch.as_ref(), WriteRule::ByValue)
+                self.write_in_session(index, (*step, *content), batch.as_ref(), WriteRule::ByValue)
             }
             Command::WriteCopied { stamp_us, step, content, batch, copy } => {
                 self.raise_time(*stamp_us);
-                let outcome = self.write_step(index, (*step, *content), Some(batch), WriteRule::ByValue);
+                let outcome = self.write_in_session(index, (*step, *content), Some(batch), WriteRule::ByValue);
                 if matches!(&outcome, Outcome::Wrote(answer) if !answer.repeated) {
-                    // The leader has logged the staged schema, and checked the copy against it.
+                    // This outcome is ignored: the leader has logged the staged schema and checked the copy against it.
                     self.write(index, None, &copy.1, WriteRule::ByValue);
                 }
                 outcome
@@ -201,7 +201,7 @@ impl Partition {
         self.sessions.answer(session)
     }
 
-    /// The most recently used of the tracked writer sessions whose IDs have this upper half.
+    /// The most recently used of the tracked writer sessions whose IDs have these upper 64 bits.
     pub fn newest_session(&self, upper_half: u64) -> Option<u128> {
         self.sessions.newest_with(upper_half)
     }
@@ -239,7 +239,7 @@ impl Partition {
         Ok(self.is_hydrating())
     }
 
-    /// Verifies one snapshot chunk ahead of its first reader. Returns false if all have been checked. Corruption is
+    /// Verifies one snapshot chunk ahead of its first reader. Returns false if none was left to verify. Corruption is
     /// reported by whatever reads or hydrates the chunk.
     pub fn verify_next_chunk(&self) -> bool {
         self.tables.values().filter_map(|writer| writer.table.mapped.as_ref()).any(|mapped| mapped.verify_next())
@@ -419,11 +419,11 @@ impl Partition {
     }
 
     fn write(&mut self, index: LogIndex, step: Option<SessionSequence>, batch: &RowBatch, rule: WriteRule) -> Outcome {
-        self.write_step(index, (step, step.map_or(0, |_| content_hash(batch))), Some(batch), rule)
+        self.write_in_session(index, (step, step.map_or(0, |_| content_hash(batch))), Some(batch), rule)
     }
 
-    /// Without a batch, only the session advances.
-    fn write_step(
+    /// Applies a batch, and records `step` and the hash `content` in its session. Without a batch, it only records.
+    fn write_in_session(
         &mut self,
         index: LogIndex,
         (step, content): (Option<SessionSequence>, u64),

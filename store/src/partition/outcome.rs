@@ -19,9 +19,9 @@ pub enum Outcome {
     Packed(Vec<Outcome>),
     /// The number of rows and tombstones removed.
     Swept(u32),
-    /// A [split or merge step](crate::RepartitionStep) was applied and returned this index.
+    /// A [split or merge step](crate::RepartitionStep) was applied. The meaning of the index depends on the step.
     Repartitioned(LogIndex),
-    /// Rows were restored. Replaced rows are not counted.
+    /// Rows were restored. The counts are all 0 for a command that replaces existing rows.
     Restored(RestoreCounts),
     /// The command was rejected and changed at most the partition time. The reason depends only on the log, so it can
     /// be returned to the client.

@@ -63,7 +63,7 @@ impl Partition {
         Ok(counts)
     }
 
-    /// The new state of each key that changes.
+    /// Merges `rows` with the existing rows by `rule`. Returns the encoded rows to import, and updates `counts`.
     fn merged(
         &self,
         writer: &TableWriter,
@@ -102,7 +102,7 @@ impl Partition {
                 }
                 let (existing, restored) =
                     (StoredRow::decode(existing, &layout)?, StoredRow::decode(row, rows.layout())?);
-                // The parts of a row that was split have the same event.
+                // A row can arrive in several parts with the same event. Those are merged even under `Keep`.
                 let is_newer_delete = deleted_us.is_some() && restored.event > existing.event;
                 if rule == Existing::Keep && restored.event != existing.event && !is_newer_delete {
                     counts.superseded += is_live;
@@ -128,7 +128,8 @@ impl Partition {
         Ok(out.into())
     }
 
-    /// The aggregates of both rows, if the existing one has only events that were copied during this restore.
+    /// Combines the aggregate states of `rows`: the existing row, then the restored one. Returns `None` unless the
+    /// existing row is marked as having only events that were copied during this restore.
     fn combined(
         &self,
         layout: &aggregate::Layout,

@@ -1,4 +1,4 @@
-//! Sets partition time back after it followed wrong clocks.
+//! Sets the partition time back after a clock that was ahead has advanced it too far.
 
 use stoa_protocol::stored_rows::{RowLayout, StoredRow, StoredRows};
 use stoa_protocol::{DecodeError, ErrorBody, ErrorCode, LogIndex};
@@ -16,8 +16,8 @@ const ROWS_AT_ONCE: usize = 1_024;
 
 impl Partition {
     /// Sets partition time back to `time_us`. Later times in rows and tombstones become `time_us` too, or they would
-    /// supersede every new write. If writers supply the event times, those of values are kept if they are at most
-    /// `future_us_max` later.
+    /// supersede every new write. Event times that writers supplied for values are kept if they are at most
+    /// `future_us_max` after `time_us`.
     pub(super) fn rewind(&mut self, index: LogIndex, time_us: i64, future_us_max: i64) -> Result<(), ErrorBody> {
         if self.repartition.source_of.is_some() || self.repartition.sealed.is_some() {
             return Err(ErrorBody::new(ErrorCode::NotReady, "the partition is being split or merged"));
@@ -55,7 +55,7 @@ impl Partition {
             });
             let redate = |_: &[u8], bytes: &[u8]| -> Result<(), DecodeError> {
                 let mut row = StoredRow::decode(bytes, &layout)?;
-                // A delete that was logged under the wrong time has usually taken its event time from there.
+                // A delete logged after `time_us` usually got its event time from the wrong clock, so it is reset.
                 let keeps_future = latest_us > time_us && row.deleted_us <= Some(time_us);
                 let events = row.values.iter_mut().filter_map(|value| value.event.as_mut()).chain([&mut row.event]);
                 let too_late = events.filter(|event| !keeps_future || event.0 > latest_us);

@@ -81,7 +81,7 @@ pub struct ReaderCache<'g> {
     schemas: Vec<(&'g SharedState, &'g Guard<'g>, &'g TableList)>,
 }
 
-/// The positions of a partition's target and plan.
+/// A partition's positions in `targets` and `plans` of the cache.
 #[derive(Clone, Copy)]
 struct PartitionSlot {
     target: u16,
@@ -145,7 +145,7 @@ impl<'g> ReaderCache<'g> {
         }
     }
 
-    /// Whether the feature group's rows depend on the time.
+    /// Whether reads of the feature group need the partition time, for a TTL or for aggregate windows.
     pub fn expires(&self) -> bool {
         self.plans.first().is_some_and(|(entry, _)| entry.expires)
     }

@@ -18,7 +18,7 @@ pub(crate) struct Expiry {
     /// Events before this time have expired.
     pub before: i64,
     pub on_expired: OnExpired,
-    /// The partition time, at which windows end.
+    /// The partition time, at which the windows of aggregates end.
     pub time_us: i64,
 }
 

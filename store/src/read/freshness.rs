@@ -8,7 +8,8 @@ use crate::layout::times::visit_times;
 use crate::table::Table;
 
 impl PartitionReader {
-    /// Runs a probe. A time in the future counts as that of the last write or, if that is unknown, as `now_us`.
+    /// Samples the event times that `probe` asks for. Each is capped at the partition time of the feature group's last
+    /// write or, if that is unknown, at `now_us`.
     pub fn event_times(&self, probe: &GroupProbe, now_us: i64) -> GroupTimes {
         let mut found = GroupTimes::default();
         let published = self.shared.published().groups.get(&probe.group).copied();

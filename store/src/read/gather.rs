@@ -43,7 +43,7 @@ pub(crate) struct Target<'g> {
     pub seed: u64,
     /// The position of its first row in the response block.
     pub first_row: usize,
-    /// `None` if rows do not expire.
+    /// `None` if the feature group has neither a TTL nor aggregates.
     pub expiry: Option<Expiry>,
     /// Whether some rows are still only in the snapshot.
     pub is_hydrating: bool,
@@ -155,7 +155,7 @@ struct Gather<'g, 'p> {
     projector: &'p Projector,
     /// Whether any target has rows that are not hydrated yet.
     mapped: bool,
-    /// Whether rows can expire in any target.
+    /// Whether any target has an `expiry`.
     expires: bool,
 }
 
@@ -172,7 +172,7 @@ pub(crate) fn gather<'g>(
     block: &mut BlockWriter<'_>,
 ) -> Vec<(usize, ErrorBody)> {
     let mut chunk: Vec<Probe<'g>> = Vec::with_capacity(block.rows().min(CHUNK_KEYS));
-    let mut heap = Heap { target: std::ptr::null(), began_at: 0, failed: Vec::new() };
+    let mut heap = HeapProgress { target: std::ptr::null(), began_at: 0, failed: Vec::new() };
     let pass = Gather {
         targets,
         projector,
@@ -192,8 +192,8 @@ pub(crate) fn gather<'g>(
 }
 
 impl<'g> Gather<'g, '_> {
-    /// Runs all stages after hashing on one chunk, and clears it.
-    fn chunk(&self, chunk: &mut Vec<Probe<'g>>, block: &mut BlockWriter<'_>, heap: &mut Heap<'g>) {
+    /// Runs the remaining stages on a chunk of hashed keys, and clears the chunk.
+    fn chunk(&self, chunk: &mut Vec<Probe<'g>>, block: &mut BlockWriter<'_>, heap: &mut HeapProgress<'g>) {
         fetch(chunk, self.projector, block);
         let mut mapped = Vec::new();
         if self.mapped {
@@ -201,7 +201,7 @@ impl<'g> Gather<'g, '_> {
         }
         if self.expires {
             self.expire(chunk, &mapped, block);
-            // A group with aggregates always has an expiry, even without a TTL.
+            // A feature group with aggregates always has an expiry, even without a TTL.
             if !self.projector.aggregates.is_empty() {
                 aggregates::fill(self.projector, chunk, &mapped, block);
             }
@@ -344,13 +344,13 @@ impl<'g> Gather<'g, '_> {
         }
     }
 
-    /// Searches the mapped rows for the keys that the index did not contain. Returns the rows found, indexed like the
-    /// chunk.
+    /// Searches the rows that are still in the snapshot for the keys that the index did not contain. Returns the rows
+    /// found, indexed like the chunk.
     fn search_mapped(
         &self,
         chunk: &mut [Probe<'g>],
         block: &mut BlockWriter<'_>,
-        heap: &mut Heap<'g>,
+        heap: &mut HeapProgress<'g>,
     ) -> Vec<Option<EncodedRow<'g>>> {
         let mut rows: Vec<Option<EncodedRow<'g>>> = chunk.iter().map(|_| None).collect();
         let mut version = RowBuffer::default();
@@ -487,7 +487,7 @@ fn patch(projector: &Projector, out: &mut [u8], read: impl Fn(usize, usize, &mut
 }
 
 /// Progress in filling a block's heap of variable-width values.
-struct Heap<'g> {
+struct HeapProgress<'g> {
     /// The target whose values are being added.
     target: *const Target<'g>,
     /// The heap size before that target's values.
@@ -502,7 +502,7 @@ impl<'g> Gather<'g, '_> {
         chunk: &[Probe<'g>],
         mapped: &[Option<EncodedRow<'g>>],
         block: &mut BlockWriter<'_>,
-        heap: &mut Heap<'g>,
+        heap: &mut HeapProgress<'g>,
     ) {
         let projector = self.projector;
         for probe in chunk.iter().filter(|probe| probe.found == Found::Row) {

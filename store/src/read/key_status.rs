@@ -28,13 +28,13 @@ pub enum KeyStatus {
 }
 
 impl PartitionReader {
-    /// Returns the status of a canonical key at the partition time. A row in a corrupt part of the last snapshot counts
-    /// as absent; reads report the corruption.
+    /// Returns the status of a canonical key at the partition time. A row in a corrupt part of the restored snapshot
+    /// counts as absent; reads report the corruption.
     pub fn key_status(&self, group: FeatureGroupId, key: &[u8]) -> KeyStatus {
         self.try_key_status(group, key).unwrap_or(KeyStatus::None)
     }
 
-    /// Like [`Self::key_status`], but returns `None` if the key's part of the last snapshot is corrupt.
+    /// Like [`Self::key_status`], but returns `None` if the key's part of the restored snapshot is corrupt.
     pub fn try_key_status(&self, group: FeatureGroupId, key: &[u8]) -> Option<KeyStatus> {
         let time_us = self.time_us();
         let guard = self.shared.epochs.pin(self.preferred_slot);

@@ -92,8 +92,8 @@ impl PartitionReader {
         Some(LogIndex(self.shared.sealed.load(Ordering::Acquire))).filter(|index| index.0 > 0)
     }
 
-    /// The log index from which its successors may accept writes. If called after [`applied`](Self::applied), the
-    /// result is at least as new.
+    /// The log index from which the targets of its split or merge may accept writes. If called after
+    /// [`applied`](Self::applied), the result is at least as new.
     #[inline]
     pub fn retired(&self) -> Option<LogIndex> {
         Some(LogIndex(self.shared.retired.load(Ordering::Acquire))).filter(|index| index.0 > 0)
@@ -135,7 +135,8 @@ impl PartitionReader {
         Some(sweep::estimate(table, &guard, first_hash, rows_max, |rows| table.removable(rows, time_us).count()))
     }
 
-    /// Counts the rows in memory with these event times, among about `rows_max` from a hash on.
+    /// Examines about `rows_max` rows in memory from `first_hash` on, and counts those with an event time in
+    /// `events_us`. Also returns the hash to continue from, if any.
     pub fn count_rows(
         &self,
         group: FeatureGroupId,
@@ -168,7 +169,7 @@ impl PartitionReader {
         self.shared.published().rows_to_hydrate
     }
 
-    /// The digests at one point between two commands. That of sessions, definitions and time has feature group ID 0.
+    /// The digests at one point between two commands. Feature group ID 0 stands for the sessions, definitions and time.
     pub fn digest(&self) -> DigestAnswer {
         let published = self.shared.published();
         let groups = published.groups.iter().map(|(id, group)| (*id, group.digest));
@@ -318,7 +319,7 @@ pub fn read_sub_requests(
     vec![Err(changed); sources.len()]
 }
 
-/// The number of attempts that schema changes may invalidate before a read fails. People make these changes, so they
+/// The number of attempts that schema changes may invalidate before a read fails. Schema changes are manual, so they
 /// are rare.
 const SCHEMA_CHANGES_MAX: usize = 4;
 
@@ -572,7 +573,7 @@ fn state_growth_max(layout: Option<&Layout>, batch: &RowBatch) -> u64 {
     layout.map_or(0, |layout| (layout.event_bytes_max() * batch.rows()) as u64)
 }
 
-/// The most logical bytes that a batch can add, apart from those states.
+/// The most logical bytes that a batch can add, apart from the states of aggregates.
 fn growth_max(group: &FeatureGroup, batch: &RowBatch) -> u64 {
     row_logical_bytes(group) * batch.rows() as u64 + batch.bytes().len() as u64
 }

@@ -1,5 +1,5 @@
-//! Produces one feature group's row chunks for a snapshot: decides which chunks of the base to reuse, and encodes the
-//! others.
+//! Produces one feature group's row chunks for a snapshot: decides which chunks of the previous snapshot (`base`) to
+//! reuse, and encodes the others. In format 4, the chunks form sorted runs: one with all rows, followed by deltas.
 
 use std::collections::VecDeque;
 
@@ -92,7 +92,7 @@ impl GroupParts {
         Self { steps: VecDeque::new(), rows, chunk, summary, run_to: None, row_logical_bytes }
     }
 
-    /// Whether it reads index segments. A delta does not.
+    /// Whether the rows are found through index segments. A delta finds them through the dirty rows instead.
     pub fn reads_index(&self) -> bool {
         self.summary.runs.is_empty()
     }
@@ -143,8 +143,8 @@ impl GroupParts {
     }
 }
 
-/// Truncates `runs` to those that are reused, and returns the changes since the last of them. Returns `None` if a new
-/// base is needed.
+/// Truncates `runs` to those that are reused, and returns the changes since the last of them. Returns `None` if no run
+/// is reused, so that all rows must be written.
 fn choose_delta(writer: &TableWriter, seed: u64, runs: &mut Vec<Run>) -> Option<ChangeSet> {
     let (newest, known_after) = (runs.last()?.applied, writer.dirty_rows.known_after());
     if newest < known_after {

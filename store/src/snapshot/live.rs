@@ -57,7 +57,6 @@ impl LiveRows {
         Self { segments, ..Self::changed(writer, ctx, ChangeSet::default()) }
     }
 
-    /// Only the changed rows.
     pub fn changed(writer: &TableWriter, ctx: &WriteContext, changed: ChangeSet) -> Self {
         Self {
             table: writer.table.clone(),
@@ -71,7 +70,7 @@ impl LiveRows {
     }
 
     /// Hashes some changed rows into buckets, which must be complete before iteration. Returns the cost in rows, or
-    /// `None` when done.
+    /// `None` if none was left to hash.
     #[inline]
     pub fn prepare(&mut self) -> Option<usize> {
         let first = self.unhashed.len().checked_sub(1)? / STEP_WORDS * STEP_WORDS;

@@ -17,9 +17,9 @@ pub(super) struct MergePolicy {
     pub live_bytes: u64,
     /// The size of the changes since the last run.
     pub changed_bytes: u64,
-    /// No delta can start before this index.
+    /// Changes are tracked only after this log index, so no delta can start before it.
     pub known_after: LogIndex,
-    /// Whether rows are still being hydrated from these runs. A size-triggered rewrite waits for that.
+    /// Whether rows are still being hydrated from these runs. If so, their size alone triggers no new base.
     pub is_hydrating: bool,
     /// Differs between partitions, so that those with similar write loads do not all merge at once.
     pub seed: u64,

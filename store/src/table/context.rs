@@ -18,7 +18,7 @@ pub(crate) struct WriteContext {
     /// The number of snapshots started before the current command. New index segments are tagged with it. It is
     /// unrelated to the generations of a feature group.
     pub generation: u64,
-    /// Index segments of an earlier generation are shared with a snapshot in progress.
+    /// Index segments tagged with a lower `generation` than this are shared with a snapshot in progress. 0 if none is.
     pub shared_before: u64,
     snapshots: Mutex<Snapshots>,
 }

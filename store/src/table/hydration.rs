@@ -66,7 +66,8 @@ impl Hydration {
         self.left
     }
 
-    /// Rows and tombstones that the cursor has not reached.
+    /// The rows and tombstones that the cursor has not reached. Unlike `left`, this includes those that commands
+    /// loaded.
     pub fn remaining(&self) -> u64 {
         (self.expected.rows + self.expected.tombstones).saturating_sub(self.seen.rows + self.seen.tombstones)
     }

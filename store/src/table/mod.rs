@@ -133,8 +133,8 @@ impl Table {
         }
     }
 
-    /// Selects the rows that a sweep at `time_us` may remove: tombstones past their retention, and rows that have been
-    /// expired for that long.
+    /// Selects the rows that a sweep at `time_us` may remove: tombstones past their retention, and rows that expired at
+    /// least that long ago.
     pub fn removable<'a>(&'a self, rows: &'a [u32], time_us: i64) -> impl Iterator<Item = u32> + 'a {
         let before = self.definition.removable_before(time_us);
         self.filter_by_time(rows, move |event_us, deleted_us| match deleted_us {

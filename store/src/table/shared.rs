@@ -36,7 +36,8 @@ pub(crate) struct SharedState {
     pub needs_compaction: AtomicBool,
     /// Whether another instance has replaced this partition.
     pub superseded: AtomicBool,
-    /// The log indexes at which the partition was sealed, retired and opened, or 0. They are stored before `applied`.
+    /// The log indexes of the split or merge steps that `PartitionReader` reports under these names, or 0. They are
+    /// stored before `applied`.
     pub sealed: AtomicU64,
     pub retired: AtomicU64,
     pub opened: AtomicU64,
@@ -92,7 +93,8 @@ impl SharedState {
 pub(crate) struct LatestWrites {
     pub written_us: Option<i64>,
     pub event_us: Option<i64>,
-    /// The key hashes of recently written rows. Writers of different columns usually get different slots.
+    /// The key hashes of recently written rows. A batch's first feature selects the element, so writers of different
+    /// features usually do not overwrite each other's hash.
     pub hashes: [u64; 3],
 }
 

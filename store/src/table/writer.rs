@@ -471,13 +471,13 @@ impl TableWriter {
         let table = self.table.clone();
         let plan = &table.plan;
         table.load(found.row, &mut self.old);
-        let left_key = self.old.key_reference(plan).filter(|key| ctx.arena.must_move(*key));
+        let vacated_key = self.old.key_reference(plan).filter(|key| ctx.arena.must_move(*key));
         let must_move = |reference| ctx.arena.must_move(reference);
-        if !row_must_move && left_key.is_none() && !self.old.references(plan).any(must_move) {
+        if !row_must_move && vacated_key.is_none() && !self.old.references(plan).any(must_move) {
             return false;
         }
         self.new.copy_from(&self.old);
-        let mut left = Vec::new();
+        let mut vacated = Vec::new();
         for loc in &plan.variable {
             let Some(value) = self.old.reference(plan, loc).filter(|value| ctx.arena.must_move(*value)) else {
                 continue;
@@ -489,9 +489,9 @@ impl TableWriter {
                 self.arena_bytes += moved.slot_bytes() as u64;
             }
             self.new.put(plan, loc, Some(&moved.0.to_le_bytes()));
-            left.push((loc.dictionary, value));
+            vacated.push((loc.dictionary, value));
         }
-        if let Some(key) = left_key {
+        if let Some(key) = vacated_key {
             let mut bytes = Vec::with_capacity(key.len());
             ctx.arena.shared().read(key, &mut bytes);
             let moved = ctx.arena.put(&bytes);
@@ -499,16 +499,16 @@ impl TableWriter {
             self.new.set_key_bytes(plan, &moved.0.to_le_bytes());
         }
         self.publish(ctx, hash, Some(found), self.dirty_rows.of(found.row));
-        left.into_iter().for_each(|(dictionary, value)| self.retire_value(ctx, dictionary, value));
-        if let Some(key) = left_key {
+        vacated.into_iter().for_each(|(dictionary, value)| self.retire_value(ctx, dictionary, value));
+        if let Some(key) = vacated_key {
             self.arena_bytes -= key.slot_bytes() as u64;
             ctx.retire_value(key);
         }
         true
     }
 
-    /// Returns up to `bytes_max` of drained rows or segments to the operating system. Returns the number of bytes
-    /// released.
+    /// Releases up to `bytes_max` of the memory above the row or index boundary, once all of it is free. Returns the
+    /// number of bytes released to the operating system.
     pub fn release(&mut self, bytes_max: usize) -> usize {
         let bytes = match self.release_rows(bytes_max) {
             0 => self.index.release(bytes_max),

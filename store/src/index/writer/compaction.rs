@@ -1,4 +1,5 @@
-//! Shrinks an index, as part of the partition's memory compaction (`partition/compaction.rs`).
+//! Shrinks an index, as part of the partition's memory compaction (`partition/compaction.rs`). Index memory is
+//! allocated in units of `UNIT_BYTES`. A normal segment takes one unit, and a large segment takes several.
 //!
 //! 1. A walk visits the segments in hash order. Segments with a common prefix merge if their entries fill at most half
 //!    a unit. This gives hysteresis: a merged segment can double its entries before it splits, and the halves of a
@@ -20,10 +21,10 @@ use super::*;
 /// The maximum number of segments merged in one step. Without it, any number of empty segments could merge at once.
 const MERGED_MAX: usize = 64;
 
-/// The cost of moving an entry, which reads and hashes its key, in units of examined rows.
+/// The cost of moving an entry, which reads and hashes its key, relative to examining one row.
 const REHASH_COST: usize = 4;
 
-/// The cost of filling a unit, in units of examined rows.
+/// The cost of filling a unit, relative to examining one row.
 const FILL_COST: usize = 32;
 
 impl IndexWriter {
@@ -60,7 +61,7 @@ impl IndexWriter {
 
     /// Merges the segment of a hash with as many following ones as fit in half a unit, or else moves it if it is above
     /// the boundary. No snapshot may be in progress. See [`IndexWriter::insert`] for `rehash` and `generation`. Returns
-    /// the cost in units of examined rows.
+    /// the cost, relative to examining one row.
     pub fn compact(&mut self, hash: u64, rehash: impl Rehash, generation: u64, garbage: &mut GarbageQueue) -> usize {
         let addr = self.addr(hash);
         let (depth, examined) = self.merged_depth(hash);
@@ -85,7 +86,8 @@ impl IndexWriter {
         }
     }
 
-    /// Releases up to `bytes_max` of drained units above the boundary. Returns the number of bytes released.
+    /// Releases up to `bytes_max` of the units above the boundary, once all are free. Returns the number of bytes
+    /// released.
     pub fn release(&mut self, bytes_max: usize) -> usize {
         if !self.units.drained() {
             return 0;
@@ -125,7 +127,7 @@ impl IndexWriter {
         (depth, examined)
     }
 
-    /// Replaces all segments that share their first `depth` bits with `hash` by a single one.
+    /// Replaces all segments that share their first `depth` bits with `hash` by a single one. Returns the cost.
     fn merge(
         &mut self,
         hash: u64,

@@ -1,4 +1,5 @@
-//! Computes the aggregates of the rows that a read has found. Their states are read in place.
+//! Computes the aggregates of the rows that a read has found. Each row stores one state for all its aggregates, which
+//! is divided into sections and is read in place.
 
 use stoa_protocol::Width;
 use stoa_protocol::aggregate::{Layout, StateReader, words_of};
@@ -23,7 +24,8 @@ struct Wanted {
     column: BlockColumn,
 }
 
-/// Sets the aggregates of a chunk. An array gets [`ArenaRef::DEFAULT`], which later leads to [`append_last`].
+/// Sets the aggregates of a chunk. An array gets the placeholder [`ArenaRef::DEFAULT`], for which the stage that fills
+/// the heap calls [`append_last`].
 #[inline(never)]
 pub(super) fn fill(
     projector: &Projector,
@@ -45,7 +47,7 @@ pub(super) fn fill(
 
     // Each stage runs over all rows, so that their cache misses overlap.
     let mut rows = Vec::with_capacity(chunk.len());
-    rows.extend(chunk.iter().filter(|probe| probe.found == Found::Row).map(|probe| (probe, Stored::of(probe))));
+    rows.extend(chunk.iter().filter(|probe| probe.found == Found::Row).map(|probe| (probe, StoredState::of(probe))));
     rows.iter().for_each(|(_, state)| state.prefetch(0));
     for (_, state) in &rows {
         let reader = state.reader(layout, 0);
@@ -93,7 +95,7 @@ pub(super) fn append_last(
         Some(row) => {
             StateReader::new(layout, words_of(mapped_state(probe, row)), time_of(probe.target)).last(aggregate, heap)
         }
-        None => Stored::of(probe).reader(layout, time_of(probe.target)).last(aggregate, heap),
+        None => StoredState::of(probe).reader(layout, time_of(probe.target)).last(aggregate, heap),
     }
 }
 
@@ -109,14 +111,14 @@ fn mapped_state<'a>(probe: &Probe<'_>, row: &EncodedRow<'a>) -> &'a [u8] {
     reference.map_or(&[], |reference| row.value(reference))
 }
 
-/// The state of a row in memory.
+/// The aggregate state of a row in memory.
 #[derive(Clone, Copy)]
-struct Stored<'a> {
+struct StoredState<'a> {
     slot: Slot<'a>,
     words: usize,
 }
 
-impl<'a> Stored<'a> {
+impl<'a> StoredState<'a> {
     #[inline]
     fn of(probe: &Probe<'a>) -> Self {
         let (loc, mut bytes) = (probe.target.table.plan.state(), [0; 8]);

@@ -29,7 +29,8 @@ const AHEAD: usize = 8;
 pub(crate) enum WriteRule {
     /// For each feature, the newest event that sets it wins. Used since cluster version 5.
     ByValue,
-    /// An event older than its row changes nothing. A newer one gives the whole row its event time.
+    /// The rule of older releases: an event older than its row changes nothing. A newer one gives the whole row its
+    /// event time.
     ByRow,
 }
 
@@ -152,7 +153,7 @@ impl TableWriter {
         }
     }
 
-    /// 1. Finds the current version and checks that the event is not older. Otherwise see [`TableWriter::apply_late`].
+    /// 1. Finds the current version and rejects an older event, or passes that event to [`TableWriter::apply_late`].
     /// 2. Builds the new version from the old values, or nulls, and the batch's values. Values are reduced to their
     ///    storage precision only here, so digests, storage and reads all see the reduced value.
     /// 3. Updates the digest and counts.
