@@ -51,7 +51,7 @@ impl DataDirectory {
         if existed && !has_segments(&disk, &wal_dir).await? {
             return Err(NodeError::LogGone { node: options.node });
         }
-        // This must precede opening the log, because every startup advances the log position.
+        // The rollback check must precede opening the log, because every startup advances the log position.
         RollbackCheck::check(&disk).await?;
         let (wal, recovered) =
             Wal::open(disk.clone(), wal_dir, wal_identity, options.wal.clone(), clock.clone()).await?;

@@ -1,4 +1,5 @@
-//! Keeps readers away from generations that are retired or incomplete.
+//! Keeps readers away from retired or incomplete generations. A *generation* is one copy of a feature group's rows,
+//! with its own ID. A load or restore can fill a *staged* one and switch to it, which retires the current one.
 
 use stoa_catalog::Principal;
 use stoa_protocol::message::{Caller, GroupRequest};
@@ -13,9 +14,9 @@ pub(crate) fn replaced(group: &FeatureGroup) -> ErrorBody {
     ErrorBody::new(ErrorCode::NotFound, message)
 }
 
-/// Rejects a read of a hidden (staged or previous) generation, unless the reader has its latest schema version.
-/// Retiring a generation raises that version, so such a reader has seen a switch to the generation that this node has
-/// not seen yet.
+/// Rejects a read of a hidden (staged or retired) generation, unless the reader has its latest schema version (a later
+/// one is needed while it is being filled). Retiring a generation raises that version, so such a reader knows of a
+/// switch to this generation, and this node's catalog is behind.
 pub(crate) fn check_read(state: &ClusterMetadata, projection: &Projection) -> Result<(), ErrorBody> {
     match state.catalog.hidden(projection.group).map(|hidden| &hidden.known.group) {
         Some(group) if projection.schema_version < group.schema_version + u32::from(group.is_filling()) => {
@@ -25,7 +26,7 @@ pub(crate) fn check_read(state: &ClusterMetadata, projection: &Projection) -> Re
     }
 }
 
-/// Scans and change streams of a hidden generation must name it in place of a view.
+/// Rejects a scan or change stream of a hidden generation, unless `caller` gives that generation's ID as its view ID.
 pub(crate) fn check_scan(state: &ClusterMetadata, caller: &Caller, group: &FeatureGroup) -> Result<(), ErrorBody> {
     match state.catalog.hidden(group.id).filter(|_| caller.behalf().1 != Some(ViewId(group.id.0))) {
         None => Ok(()),
@@ -34,8 +35,8 @@ pub(crate) fn check_scan(state: &ClusterMetadata, caller: &Caller, group: &Featu
     }
 }
 
-/// If the caller names a discarded generation in place of a view, returns its definition and the ID of the current
-/// generation. The changes of the discarded one are still in the logs.
+/// If the caller's view ID is that of a discarded generation, and the caller may archive the current one, returns the
+/// former's definition and the latter's ID. The changes of the discarded one are still in the logs.
 pub(crate) fn discarded(
     state: &ClusterMetadata,
     (caller, who): (&Caller, &Principal),
@@ -46,7 +47,7 @@ pub(crate) fn discarded(
     })
 }
 
-/// A row that a restore has not written yet must not look as if it did not exist.
+/// Rejects a feature group that is being restored, because rows that are not written yet would look absent.
 pub(crate) fn check_complete(state: &ClusterMetadata, id: FeatureGroupId) -> Result<(), ErrorBody> {
     let Some(known) = state.is_restoring(id).then(|| state.catalog.group(id)).flatten() else { return Ok(()) };
     let message =
@@ -54,7 +55,7 @@ pub(crate) fn check_complete(state: &ClusterMetadata, id: FeatureGroupId) -> Res
     Err(ErrorBody::new(ErrorCode::NotCaughtUp, message))
 }
 
-/// Whether a replica at this index has not applied the rows that a current generation was filled with.
+/// Whether a replica at index `applied` lacks rows that the current generation was filled with while it was staged.
 pub(crate) fn is_behind_fill(
     state: &ClusterMetadata,
     id: FeatureGroupId,
@@ -65,7 +66,7 @@ pub(crate) fn is_behind_fill(
     start.is_some_and(|start| start.ranges.iter().any(|range| range.partition == partition && applied < range.index))
 }
 
-/// The current generation of a feature group, or the one that the caller names in place of a view.
+/// The current generation of a feature group, or the one whose ID the caller gives as its view ID.
 pub(crate) fn open_group(
     state: &ClusterMetadata,
     (project, who, request): (String, Principal, GroupRequest),

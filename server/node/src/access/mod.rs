@@ -40,7 +40,6 @@ impl Access {
         })
     }
 
-    /// Starts the background loop.
     pub(crate) fn start(self: &Arc<Self>) {
         self.ctx.spawn_critical("flush the audit log", write(self.clone()));
     }

@@ -1,7 +1,7 @@
 //! Finds a feature group for a caller, and rejects requests that name a dropped definition.
 //!
 //! Partitions keep a dropped feature group until its rows are swept, so each request is checked against this node's
-//! copy of the catalog. Apply never is: it must not depend on that copy.
+//! copy of the catalog. Applying a log entry makes no such check: its result must not depend on that copy.
 
 use stoa_catalog::Principal;
 use stoa_protocol::message::Caller;

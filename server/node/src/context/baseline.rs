@@ -3,11 +3,11 @@
 const HOUR_US: i64 = 3_600_000_000;
 /// The baseline is a moving average over this much time with reads.
 const MEMORY_US: i64 = 24 * HOUR_US;
-/// A rise becomes the new baseline once it has lasted as long as the old one had been observed, but no sooner than this.
+/// A rise becomes the new baseline once it has lasted as long as the old one was observed, and at least this long.
 const HOLD_US_MIN: i64 = 2 * HOUR_US;
 /// A baseline is used once it has been observed for this long: three windows.
 const OBSERVED_US_MIN: i64 = 30_000_000;
-/// Keeps a window that follows an idle period from outweighing the others.
+/// The most time that one window counts for, so that a window after an idle period does not outweigh the others.
 const WINDOW_US_MAX: i64 = HOUR_US / 6;
 /// A rise must exceed the threshold by this many standard errors.
 const STANDARD_ERRORS: f64 = 3.0;

@@ -3,8 +3,8 @@
 use stoa_env::{Bounds, Gauge};
 use stoa_protocol::limits::{NODES_MAX, SET_PARTITIONS_MAX, WRITER_SESSIONS_MAX};
 
-/// The most confirmed indexes that wait to be applied. A further one replaces the newest. The oldest are kept, so that
-/// a replica that always lags still learns its staleness.
+/// The most confirmed read indexes that a replica keeps until it has applied them. A further one replaces the newest.
+/// The oldest are kept, so that a replica that always lags still learns its staleness.
 pub(crate) const AWAITED_MAX: usize = 8;
 
 /// Gauges of the limits that no single service owns.

@@ -49,8 +49,8 @@ impl IdleBackoff {
         *self.idle.borrow()
     }
 
-    /// Sleeps for `interval`. On an idle node, it instead sleeps until the poll that follows `skipped` polls, until the
-    /// node becomes active, or until `state` changes.
+    /// Sleeps for `interval`. On an idle node, it instead sleeps for `skipped + 1` idle polls (one per
+    /// `IDLE_POLL_HEARTBEATS`), or until the node becomes active or `state` changes.
     fn pause<S>(
         &self,
         interval: Duration,

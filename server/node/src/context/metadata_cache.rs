@@ -12,12 +12,10 @@ use super::NodeContext;
 use super::tasks::lock;
 
 impl NodeContext {
-    /// The local copy of the cluster metadata.
     pub(crate) fn state(&self) -> Arc<ClusterMetadata> {
         self.state.borrow().clone()
     }
 
-    /// Subscribes to changes of the cluster metadata.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<ClusterMetadata>> {
         self.state.subscribe()
     }
@@ -35,8 +33,8 @@ impl NodeContext {
         self.fetch.wake.notify_one();
     }
 
-    /// Waits until the local metadata has reached a version that the caller has seen, so that this node does not deny a
-    /// change that another has accepted.
+    /// Waits until the local metadata has reached a version that the caller has seen, so that this node does not answer
+    /// as if a change that another node has accepted did not exist.
     pub(crate) async fn wait_version(&self, version: MapVersion, timeout: Duration) -> Result<(), ErrorBody> {
         if self.map_version() < version {
             self.fetch_metadata(None);

@@ -18,7 +18,7 @@ use super::tasks::lock;
 
 pub use super::coverage::RowCounters;
 
-/// The views and feature groups that get their own series, up to 65 each. Further ones are counted as [`OTHER`].
+/// How many views, and feature groups, get their own label, at up to 65 series each. The rest count as [`OTHER`].
 pub(crate) const NAMED_MAX: usize = 200;
 /// The shared label of reads and writes that do not get their own. It is not a valid full name.
 pub const OTHER: &str = "other";
@@ -210,7 +210,7 @@ impl Metrics {
         self.registry.gather()
     }
 
-    /// Adds the threads' counts to the shared series. Everything that reports reads calls this first.
+    /// Adds the threads' counts to the shared series. Call it before reporting any read metric.
     fn flush(&self) {
         for pending in lock(&self.views).values().flat_map(|view| view.pending.iter()).map(lock) {
             pending.durations.iter().flatten().chain([&pending.ages]).for_each(LocalHistogram::flush);

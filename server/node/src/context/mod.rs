@@ -54,14 +54,14 @@ pub(crate) const LOOP_INTERVAL: Duration = Duration::from_millis(50);
 /// What all services share: this node's identity and options, its environment, and its copy of the cluster metadata.
 pub(crate) struct NodeContext {
     pub options: NodeOptions,
-    /// Holds the address at startup. Send [`Self::current_info`] to others.
+    /// This node's identity, with the address that it had at startup. Send [`Self::current_info`] to other nodes.
     pub info: NodeInfo,
     /// The latest address of the advertised host name; `None` if the node advertises an IP address.
     resolved_addr: Mutex<Option<SocketAddr>>,
     pub env: ReplicaEnvironment,
     /// The local copy of the cluster metadata. Only the metadata service changes it.
     pub state: watch::Sender<Arc<ClusterMetadata>>,
-    /// The map version of `state`, which reads load without its lock.
+    /// A copy of the map version in `state`, so that the read path can get it without locking `state`.
     pub state_version: AtomicU64,
     pub fetch: Fetch,
     pub idle_backoff: IdleBackoff,
@@ -109,7 +109,6 @@ impl NodeContext {
         (self.options.timing.lease() + self.options.timing.election_max) * 2
     }
 
-    /// The budget for background work.
     pub(crate) fn background(&self) -> &stoa_env::Background {
         &self.env.budget.background
     }
@@ -200,7 +199,7 @@ impl NodeContext {
         Err(ErrorBody::new(ErrorCode::BadRequest, message))
     }
 
-    /// The current boot time.
+    /// The current time on the monotonic boot clock.
     pub(crate) fn now(&self) -> BootTime {
         self.env.context.clock.boot()
     }

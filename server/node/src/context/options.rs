@@ -25,9 +25,9 @@ pub struct NodeOptions {
     pub advertise: SocketAddr,
     /// The initial members of the metadata group: three nodes in three zones.
     pub root: Vec<RootMember>,
-    /// Partitions of the default set.
+    /// The number of partitions in the default partition set.
     pub partitions: u32,
-    /// Nodes that must have joined before the default set is placed. With 0, this node never forms a cluster.
+    /// How many nodes must join before the default partition set is placed. With 0, this node never forms a cluster.
     pub nodes_expected: u32,
     /// The lowest and highest cluster version that this node advertises:
     /// [`stoa_protocol::versions::SUPPORTED_VERSIONS`], or a narrower range to hold back an upgrade.
@@ -98,8 +98,8 @@ impl Default for AuditOptions {
 /// How partitions split and merge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RepartitionOptions {
-    /// How long a source keeps responding after the switch. It must exceed the time for which a write with a lost
-    /// response is retried.
+    /// How long a replaced partition keeps responding after a split or merge. It must exceed the time for which a write
+    /// with a lost response is retried.
     pub keep: Duration,
     /// The size limits for automatic splits and merges. With `None`, they happen only on request.
     pub fit: Option<Fit>,

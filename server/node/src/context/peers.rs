@@ -30,6 +30,7 @@ impl NodeContext {
         async move { peers.call(to, channel, kind, &body, timeout).await }.boxed()
     }
 
+    /// Sends a request to all of `nodes` concurrently, except to this node, and returns each one's decoded response.
     pub(crate) fn broadcast<A: Wire + Send + 'static>(
         &self,
         nodes: &[NodeId],

@@ -14,8 +14,8 @@ use super::NodeContext;
 /// requests fail with `Overloaded`.
 const REQUESTS_MAX: u64 = 16_384;
 
-/// The limit on their total size. Each of thousands of connections could otherwise send 256 requests of 8 MiB. Twice
-/// the budget of proposals admits every write that can be proposed, and as many bytes of reads.
+/// The limit on the total size of client requests. Each of thousands of connections could otherwise send 256 requests
+/// of 8 MiB. Twice the budget of proposals admits every write that can be proposed, and as many bytes of reads.
 const REQUEST_BYTES_MAX: u64 = 2 * NODE_BYTES_MAX as u64;
 
 /// The retry delay after an overload error, in which some waiting requests can finish.
@@ -25,7 +25,8 @@ const OVERLOADED_RETRY_MS: u32 = 5;
 /// that never arrives must not displace reads and writes.
 const CATALOG_WAITERS_MAX: u64 = 1_024;
 
-/// How long they wait. The local catalog normally lags by milliseconds, so a version that takes longer may not exist.
+/// How long a request waits for a newer catalog. The local catalog normally lags by milliseconds, so a version that
+/// takes longer may not exist.
 pub(crate) const CATALOG_WAIT_MAX: Duration = Duration::from_secs(2);
 
 const _: () = assert!(FRAME_BYTES_MAX as u64 <= REQUEST_BYTES_MAX, "the largest request must fit");
@@ -34,7 +35,7 @@ const _: () = assert!(FRAME_BYTES_MAX as u64 <= REQUEST_BYTES_MAX, "the largest 
 #[derive(Debug)]
 pub(crate) struct ClientRequests {
     in_progress: (Gauge, Gauge),
-    behind: Gauge,
+    catalog_waiters: Gauge,
 }
 
 impl ClientRequests {
@@ -45,7 +46,7 @@ impl ClientRequests {
                 gauge("requests of clients", REQUESTS_MAX),
                 gauge("bytes of requests of clients", REQUEST_BYTES_MAX),
             ),
-            behind: gauge("requests of clients that wait for the catalog", CATALOG_WAITERS_MAX),
+            catalog_waiters: gauge("requests of clients that wait for the catalog", CATALOG_WAITERS_MAX),
         }
     }
 
@@ -59,7 +60,6 @@ impl ClientRequests {
         ))
     }
 
-    /// Whether no request is in progress.
     pub(crate) fn is_empty(&self) -> bool {
         self.in_progress.0.value() == 0
     }
@@ -67,7 +67,7 @@ impl ClientRequests {
     /// Reserves capacity for a request that waits for the catalog.
     pub(crate) fn reserve_catalog_wait(&self) -> Result<Reservation<'_>, ErrorBody> {
         let full = || overloaded(&format!("{CATALOG_WAITERS_MAX} client requests waiting for a catalog update"));
-        self.behind.try_reserve(1).ok_or_else(full)
+        self.catalog_waiters.try_reserve(1).ok_or_else(full)
     }
 }
 
@@ -102,10 +102,11 @@ mod tests {
         let all: Vec<_> = (0..REQUESTS_MAX).map(|_| requests.reserve(1).unwrap()).collect();
         let refused = requests.reserve(0).unwrap_err();
         assert!(refused.message.contains("16384 client requests"), "{refused}");
-        let behind: Vec<_> = (0..CATALOG_WAITERS_MAX).map(|_| requests.reserve_catalog_wait().unwrap()).collect();
+        let catalog_waiters: Vec<_> =
+            (0..CATALOG_WAITERS_MAX).map(|_| requests.reserve_catalog_wait().unwrap()).collect();
         let refused = requests.reserve_catalog_wait().unwrap_err();
         assert!(refused.message.contains("1024 client requests waiting"), "{refused}");
-        drop((all, behind));
+        drop((all, catalog_waiters));
         requests.reserve(1).unwrap();
         assert!(bounds.table().iter().all(|bounded| bounded.high == bounded.bound), "{:?}", bounds.table());
     }

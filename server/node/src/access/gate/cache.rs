@@ -36,7 +36,7 @@ pub(crate) struct AuthorizationCache {
     local: Sharded<Cache<Arc<LocalAuthorization>, LOCAL_BYTES_MAX>>,
 }
 
-/// One thread's handle, so that threads do not share a reference count.
+/// One thread's handle to a shared entry, so that threads do not contend on its reference count.
 #[derive(Debug)]
 struct LocalAuthorization(Arc<Authorization>);
 
@@ -91,7 +91,7 @@ struct Authorization {
     caller_identity: Authenticated,
     account: Option<Account>,
     audited: Option<AuditSampling>,
-    /// Why reads are refused. Scans and change streams go on, for archivers and refills.
+    /// Set if a feature group serves no reads. Scans and change streams stay allowed, for archivers and refills.
     unserved: Option<ErrorBody>,
     meter: Arc<Meter>,
     view: String,
@@ -276,8 +276,8 @@ impl Gate {
         projections.iter().try_for_each(|projection| check_not_dropped(state, projection.group))?;
         projections.iter().try_for_each(|projection| check_read(state, projection))?;
         check_view_not_dropped(state, &read.caller)?;
-        // Any other view that was dropped, or is newer than this catalog, is ignored. Permissions on the features
-        // decide.
+        // A view that is dropped but passed that check, or is newer than this catalog, is ignored. The caller's
+        // permissions on the features then decide.
         let view = view.and_then(|id| catalog.view(id)).map(|known| &known.view);
         view.map_or(Ok(()), |view| catalog.may_read_by(who, view, projections))?;
         projections.iter().try_for_each(|projection| catalog.may_read(who, projection.group, &projection.features))?;

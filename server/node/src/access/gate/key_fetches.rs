@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::context::lock;
 
-/// Remembered tokens. At the limit all are forgotten, which only delays their final rejection.
+/// The most tokens in `awaited`. At the limit all are forgotten, which only delays their final rejection.
 const TOKENS_MAX: usize = 1_024;
 
 /// Coordinates token checks with the task that fetches the issuer's keys.
@@ -23,7 +23,7 @@ pub struct KeyFetches {
 struct State {
     started: u64,
     succeeded: u64,
-    /// By token hash, the number of the first fetch to start after it arrived.
+    /// By token hash, the number of the first fetch to start after that token first arrived.
     awaited: BTreeMap<u64, u64>,
 }
 

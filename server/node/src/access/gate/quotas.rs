@@ -60,7 +60,6 @@ impl Quotas {
         })
     }
 
-    /// The account of a project with this quota.
     pub(super) fn account(&self, (project, quota): (&str, &Quota)) -> Account {
         Account { project: project.to_owned(), quota: *quota, used: self.of(project) }
     }
@@ -94,12 +93,11 @@ impl Quotas {
     }
 }
 
-/// This is not a valid project name, so it cannot collide with one.
+/// The account name of a project's change streams. It is not a valid project name, so it cannot collide with one.
 fn streams_of(project: &str) -> String {
     format!("{project} (change streams)")
 }
 
-/// What one project has used.
 #[derive(Debug, Default)]
 struct Usage {
     at_once: u32,
@@ -112,7 +110,7 @@ struct Usage {
     window_start: BootTime,
     /// When the most recently rejected caller is due to retry.
     last_retry_at: BootTime,
-    /// The quota that was charged. A change of the quota clears the debt.
+    /// The quota that `paid_until` was computed with. A change of the quota resets `paid_until`.
     quota: Quota,
 }
 

@@ -1,7 +1,7 @@
 //! Keeps the restores of clients from before cluster version 15 from undoing revocations.
 //!
 //! Later clients apply the revocation list themselves, unless `--restore-access` is given. Clients state their version
-//! from 16 on. Those of version 15 are recognized by the lease ([`Hold`]) that they renew throughout a restore.
+//! only from 16 on, so those of version 15 are recognized by the [`Hold`] lease that a restore renews.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

@@ -40,7 +40,7 @@ pub(crate) struct Comparison {
 }
 
 impl DataHealthMonitor {
-    /// The training sets, without profiles, whose views are due for a comparison, and when to ask again.
+    /// The training sets, without profiles, whose views are due for a comparison, and the time until the next call.
     pub(crate) async fn due_drift_comparisons(&self) -> (Vec<TrainingSet>, Duration) {
         // Older nodes would audit the samples, and list this node as a reader.
         let is_supported = self.ctx.state().cluster_version >= QUALITY_VERSION;
@@ -62,10 +62,10 @@ impl DataHealthMonitor {
         (due, wait)
     }
 
-    /// Stores the problems that a comparison found and what it could not evaluate, or why it failed.
+    /// Stores a comparison's outcome: the problems found and a note on what it could not evaluate, or why it failed.
     pub(crate) fn record_drift(&self, set: &TrainingSet, outcome: Result<(Vec<Problem>, Option<String>), String>) {
         let (mut all, has_failed) = (lock(&self.drift), outcome.is_err());
-        // A failure must not resolve an alert.
+        // A failed comparison keeps the previous problems, so that it does not resolve an alert.
         let (problems, unknown) = outcome.map(|(found, unknown)| (Some(found), unknown)).unwrap_or_else(|why| {
             let previous = all.remove(&set.view).and_then(|last| last.problems);
             (previous, Some(format!("The comparison with training set {} failed: {why}.", set.name)))
@@ -93,7 +93,7 @@ impl DataHealthMonitor {
     }
 }
 
-/// The newest training set and the interval of each view that this cluster serves.
+/// The newest training set and the drift check interval of each view that this cluster serves.
 fn monitored(state: &ClusterMetadata) -> impl Iterator<Item = (&TrainingSet, Duration)> {
     let (catalog, mut sets) = (&state.catalog, Vec::from_iter(state.records.training_sets(None)));
     sets.sort_by_key(|set| (&set.view, Reverse(set.created_us)));

@@ -89,8 +89,8 @@ pub(crate) fn owner(catalog: &Catalog, subject: &Subject, feature: Option<&str>)
     owners.into_iter().flatten().find(|owner| !owner.is_empty()).cloned().unwrap_or_default()
 }
 
-/// Whether the caller may see a finding. A grant shows the state of the granted data, but not how it is written. Drift
-/// reveals something about values, so it needs permission to read the view.
+/// Whether the caller may see a finding. A grant shows the state of the granted data, but not that of its writers.
+/// Drift reveals something about values, so it needs permission to read the view.
 fn sees(catalog: &Catalog, who: &Principal, finding: &Problem) -> bool {
     match (&finding.subject, finding.kind.as_str(), finding.reason.as_str()) {
         (Some(Subject::Group(name)), kind::STALE | kind::EMPTY, _) | (Some(Subject::Group(name)), _, "mirror") => {

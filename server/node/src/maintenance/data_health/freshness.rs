@@ -118,11 +118,12 @@ fn probe(group: &FeatureGroup, targets: &[Target], partitions: usize) -> GroupPr
     GroupProbe::new(group.id, rows as u32, targets.iter().map(wanted).collect())
 }
 
-/// How many of the sampled rows make up a share. One row is not enough, unless it is the only one.
+/// How many sampled rows must be fresh to reach `share`: at least two if there are that many, or 0 for a share of 0.
 fn rank(sampled: usize, share: f64) -> usize {
     if share > 0.0 { ((sampled as f64 * share).ceil() as usize).max(2).min(sampled) } else { 0 }
 }
 
+/// The event time that `share` of the sampled rows have reached, or the newest known time for a share of 0.
 fn as_of(sample: &TimeSample, share: f64) -> Option<i64> {
     match rank(sample.sampled as usize, share).checked_sub(1) {
         Some(at) => sample.times_us.get(at).copied(),

@@ -15,10 +15,10 @@ pub(crate) fn evaluate(mut all: Vec<Coverage>, findings: &mut Findings) {
         let (mut sum, mut rate, mut usual, mut share) = (nodes[0].clone(), 0.0, 0.0, 0.0);
         nodes[1..].iter().for_each(|node| sum.recent += node.recent);
         let rise_us = |node: &&Coverage| node.observed_us + node.age_us;
-        let first = nodes.iter().filter(|node| node.has_risen).max_by_key(rise_us);
+        let earliest_rise = nodes.iter().filter(|node| node.has_risen).max_by_key(rise_us);
         for node in nodes {
             // A node that got its first reads during the rise has learned the wrong baseline.
-            let reference = first.filter(|first| !node.has_risen && node.observed_us <= rise_us(first));
+            let reference = earliest_rise.filter(|risen| !node.has_risen && node.observed_us <= rise_us(risen));
             let Some(own) = reference.unwrap_or(node).usual_share else { continue };
             let weight = node.recent.total() as f64 / node.age_us.max(1) as f64;
             (rate, usual, share) = (rate + weight, usual + weight * own, share + weight * node.recent.miss_share());
@@ -28,7 +28,7 @@ pub(crate) fn evaluate(mut all: Vec<Coverage>, findings: &mut Findings) {
             let subject = FullName::parse("a view", &sum.view).ok().map(Subject::View);
             findings.add_evaluated(kind::MISSING_ROWS, subject.clone(), Some(("group", &sum.group)));
             sum.usual_share = Some(usual);
-            sum.has_risen = first.is_some() && share > usual + threshold(usual) / 2.0;
+            sum.has_risen = earliest_rise.is_some() && share > usual + threshold(usual) / 2.0;
             if sum.has_risen {
                 let (group, now, before) = (&sum.group, percent(share), percent(usual));
                 let cause = format!("{now} of the rows read from {group} are missing or expired, up from {before}.");

@@ -41,10 +41,10 @@ use crate::writes::Writes;
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a scrape waits for an evaluation before it uses the previous one.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The wait if there is no previous evaluation. It is longer, because a new leader usually waits `NODE_TIMEOUT` for the
-/// node that it replaced.
+/// The scrape timeout if there is no previous evaluation. It is longer, because a new leader usually waits
+/// `NODE_TIMEOUT` for the node that it replaced.
 const FIRST_SCRAPE_TIMEOUT: Duration = Duration::from_secs(4);
-/// The feature groups or findings that are handled before reads get a turn.
+/// How many feature groups or findings are handled before the task yields, so that reads are not delayed.
 const STEP_ITEMS: usize = 256;
 /// An evaluation is reused for this long per freshness target, which keeps sampling to a few percent of a core.
 const REUSE_PER_TARGET: Duration = Duration::from_millis(50);

@@ -61,7 +61,6 @@ impl Eraser {
         })
     }
 
-    /// Starts the background loops.
     pub(crate) fn start(self: &Arc<Self>) {
         self.ctx.spawn_critical("schedule purges", purge::schedule::run(self.clone()));
         self.ctx.spawn_critical("purge files", purge::files::run(self.clone()));

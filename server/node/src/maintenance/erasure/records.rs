@@ -106,7 +106,7 @@ impl Eraser {
         catalog.may_erase(&who, &scope)?;
         let tables = log.tables.iter().filter(|(_, table)| scope.positions(&table.entity).is_some());
         let mut found = BTreeSet::from_iter(tables.filter_map(|(location, _)| destination_of(location)));
-        // An owner may have no access to the destinations of other projects.
+        // Add unsearched destinations only of the caller's own projects, because it may have no access to the others.
         let own = log.tables.iter().filter(|(_, table)| catalog.may_define(&who, &table.project).is_ok());
         let own = own.filter_map(|(location, _)| destination_of(location));
         found.extend(own.filter(|destination| log.destinations.get(*destination) == Some(&false)));

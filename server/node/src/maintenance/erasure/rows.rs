@@ -123,7 +123,7 @@ impl Eraser {
     }
 
     /// Scans for erased keys from an index position on. Each page is read between two applied commands. Returns the
-    /// matches, and the position to continue from.
+    /// matches, and the position to continue from, or `None` at the end.
     async fn find(
         &self,
         hosted: &HostedReplica,
@@ -177,8 +177,8 @@ fn look_up(
 }
 
 impl Examiner {
-    /// Checks the individual values of a row, for an erasure that arrived late. The resulting delete is dated at the
-    /// erasure's cutoff at the latest, so it keeps the newer values of the row.
+    /// Checks the individual values of a row, in a request for `ALL_ERASURES`, which applies erasures late. The
+    /// resulting delete is dated at the erasure's cutoff at the latest, so it keeps the newer values of the row.
     fn examine_row(
         &self,
         group: &FeatureGroup,
@@ -197,7 +197,8 @@ impl Examiner {
     fn examine(&self, key: &[u8], event_us: i64, is_row: bool) -> Option<Found> {
         let hash = self.hasher.hash(key);
         let erasure = self.list.get(hash)?;
-        // A later erasure may have finished, and its keys may have new rows since.
+        // For a key that a later erasure has listed, keep rows after `until_us`: that erasure may have finished, and
+        // the key may have been written again.
         let is_erased =
             erasure.erased_us == self.erased_us || (erasure.erased_us > self.erased_us && event_us <= erasure.until_us);
         is_erased.then(|| Found { key: key.to_vec(), hash, until_us: erasure.until_us, event_us, is_row })

@@ -1,5 +1,5 @@
-//! Checks forced takeovers, in which a cluster with a mirror makes itself a project's primary. It may do so only while
-//! it cannot reach a cluster that could consent.
+//! Checks forced takeovers, in which a cluster with a mirror makes itself a project's primary. That cluster may do so
+//! only while it cannot reach one that could consent: the home cluster or the current primary.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ const CUT_OFF_AFTER: Duration = Duration::from_secs(4);
 const REPORT_ROUNDS_MAX: u32 = 5;
 
 impl FederationEndpoint {
-    /// Counts a member's synchronizations since it was last cut off. Call it before its report is stored.
+    /// Counts a member's synchronizations since it was last cut off. Call it before storing the member's report.
     pub(super) fn count_round(&self, member: &str) {
         let last_contact = lock(&self.metadata.member_reports).get(member).map(|(at, _)| *at);
         let was_cut_off = last_contact.is_none_or(|at| self.ctx.now().since(at) > CUT_OFF_AFTER);
@@ -33,7 +33,7 @@ impl FederationEndpoint {
     }
 
     /// In the home cluster, rejects a takeover that is reported by a member which was connected. The rejection is
-    /// stored, so that it outlasts an outage.
+    /// stored, so that the member's takeover stays rejected after a later outage.
     pub(super) async fn check_reported(&self, takeover: &Takeover, timeout: Duration) -> Result<(), ErrorBody> {
         let state = self.metadata.read_metadata(timeout, |machine| machine.state().versioned()).await?;
         let Takeover { project, cluster, .. } = takeover;

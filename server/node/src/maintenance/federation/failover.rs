@@ -16,7 +16,8 @@ use super::{AUDITED_STEPS_MAX, FederationEndpoint};
 use crate::context::lock;
 use crate::metadata::Attempt;
 
-/// The highest term that a member can report. It leaves room for an operator to take the project back.
+/// The highest location term (a count of changes of a project's primary, not a Raft term) that a member can report. It
+/// leaves higher terms for an operator to take the project back.
 const REPORTED_TERM_MAX: u64 = 1 << 62;
 
 impl FederationEndpoint {

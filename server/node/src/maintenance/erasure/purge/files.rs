@@ -26,7 +26,7 @@ const SNAPSHOTS_MAX: usize = 4;
 const MARKS_MAX: usize = 64;
 /// The minimum time from finding a mark to compacting the log, so that unregistered consumers can read the entries.
 const KEEP_MIN: Duration = Duration::from_secs(1);
-/// How long followers and registered consumers are waited for even in an overdue purge, as after a long downtime.
+/// The longest wait for followers and registered consumers in a purge that is out of time, as after a long downtime.
 const GRACE_MAX: Duration = Duration::from_secs(300);
 /// A follower is not waited for once its node has been silent for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -63,7 +63,7 @@ struct ScanResult {
 
 pub(crate) async fn run(eraser: Arc<Eraser>) {
     let mut states = eraser.ctx.subscribe();
-    let (mut first, mut purge) = (StartupCatchUp::of(&eraser.table), Purge::default());
+    let (mut catch_up, mut purge) = (StartupCatchUp::of(&eraser.table), Purge::default());
     loop {
         let (state, now) = (states.borrow_and_update().clone(), eraser.ctx.now());
         let running = state.purges().running;
@@ -77,7 +77,7 @@ pub(crate) async fn run(eraser: Arc<Eraser>) {
         let step = match is_idle {
             true => Ok(()),
             false if is_removed => eraser.purge_shared_files(&state, &mut purge).await,
-            false if !first.is_over(&eraser.table) => Err("the node is catching up".to_owned()),
+            false if !catch_up.is_over(&eraser.table) => Err("the node is catching up".to_owned()),
             false => Box::pin(eraser.purge_files(&state, &mut purge)).await,
         };
         *lock(&eraser.purging.progress) = (state.map.version, step.err());
@@ -249,7 +249,7 @@ impl Eraser {
                 if let Ok(Some(ReplicaMarker::Removed(_) | ReplicaMarker::Initializing(_))) =
                     self.ctx.env.read_marker(partition).await
                 {
-                    // A crash has interrupted the replica's deletion. This entry makes the hosting task repeat it.
+                    // A crash has interrupted the replica's deletion, which the hosting task repeats for this entry.
                     lock(&self.table.recovered).entry(partition.0).or_default();
                 }
             }
@@ -276,7 +276,7 @@ impl Eraser {
         Err(reason.to_owned())
     }
 
-    /// Logs the mark of a purge in a partition that this node leads. The error describes what must happen first.
+    /// Logs the mark of purge `round` in a partition that this node leads. The error describes what must happen first.
     pub(super) async fn mark_purge(
         &self,
         state: &ClusterMetadata,

@@ -57,8 +57,8 @@ impl Eraser {
         self.purging.period.get_or_init(|| period);
     }
 
-    /// The status of purges. Other nodes are asked only while a purge runs. The reasons name no definitions that a
-    /// caller may not see.
+    /// The status of purges. Other nodes are asked only while a purge runs. The nodes' reasons for waiting name only
+    /// definitions that every caller may see.
     async fn purge_status(&self) -> PurgeStatus {
         let (state, mut status) = (self.ctx.state(), PurgeStatus::default());
         status.purges = state.purges();

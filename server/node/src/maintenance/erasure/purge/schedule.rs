@@ -12,7 +12,7 @@ use super::{PAUSE_MAX, between, has_work, pause_after};
 use crate::context::PEER_TIMEOUT;
 use crate::maintenance::erasure::Eraser;
 
-/// The inputs of the schedule. Durations are measured by the node's monotonic clock.
+/// The inputs of the schedule. `now_us` is cluster time; `uptime` and `waited` come from the node's monotonic clock.
 #[derive(Debug, Clone, Copy)]
 struct Times {
     now_us: i64,
