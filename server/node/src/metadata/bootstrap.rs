@@ -74,7 +74,7 @@ impl Metadata {
     }
 
     /// Handshakes with the other initial members concurrently, because any of them may know that this node must not
-    /// continue while the rest are silent. Returns all members, or the error of a missing one.
+    /// continue while the rest are silent. Returns all members including this node, or the error of a missing one.
     async fn handshake_with_members(self: &Arc<Self>) -> Result<Vec<NodeInfo>, String> {
         let others: Vec<_> = self.ctx.options.root.iter().filter(|m| m.node != self.ctx.info.id).cloned().collect();
         let mut calls = JoinSet::new();
@@ -129,8 +129,8 @@ impl Metadata {
         Err(why)
     }
 
-    /// Adds a node to the cluster. Only the metadata leader can. The address takes effect only once it is committed, so
-    /// that a rejected caller cannot change the address of the node that it claims to be.
+    /// Adds a node to the cluster. Fails unless this node is the metadata leader. The address takes effect only once it
+    /// is committed, so that a rejected caller cannot change the address of the node that it claims to be.
     pub(crate) async fn handle_join(
         &self,
         request: &JoinRequest,

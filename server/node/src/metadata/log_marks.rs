@@ -62,7 +62,7 @@ impl Metadata {
 }
 
 /// Whether a command may complete the move of a project with history to this cluster. That needs a mark too, which then
-/// follows the writes of the project's mirror.
+/// lies after the entries that the project's mirror has written.
 fn brings_history(state: &ClusterMetadata, command: &MetadataCommand) -> bool {
     let (MetadataCommand::Federate(command), Some(federation)) = (command.split().0, state.catalog.federation()) else {
         return false;

@@ -87,8 +87,8 @@ impl Metadata {
         answer.map(|bytes| bytes.to_vec()).map_err(|error| self.with_leader_hint(error))
     }
 
-    /// Replaces a rejection by the response to an earlier attempt, if that was applied while this one was being checked.
-    /// The checks have then seen the request's own effect.
+    /// Replaces a rejection by the response to an earlier attempt of the same request, if that attempt was applied
+    /// while this one was being checked. In that case the checks saw the request's own effect.
     pub(crate) async fn or_earlier_response(
         &self,
         response: Result<Vec<u8>, ErrorBody>,
@@ -174,7 +174,7 @@ impl Metadata {
         Err(last)
     }
 
-    /// Adds a metadata node to a `NotLeader` error that names no leader, so that the client knows where to try next.
+    /// Suggests a metadata node in a `NotLeader` error that names no leader, so that the client knows where to retry.
     fn with_leader_hint(&self, error: ErrorBody) -> ErrorBody {
         match error.leader {
             None if error.code == ErrorCode::NotLeader => ErrorBody {

@@ -60,14 +60,14 @@ impl Metadata {
         let failed = |error| Failure::of_start(assigned.unwrap_or_default(), &error, self.ctx.now());
         // Replica IDs are issued in rising order. The initial ID is random, so it is ranked before all of them.
         let order = |id: ReplicaId| if id == initial { 0 } else { id.0 };
-        let follows =
+        let is_superseded =
             |marker: ReplicaMarker, id| marker == ReplicaMarker::Initializing(id) || order(marker.id()) < order(id);
         match (self.ctx.env.read_marker(METADATA_PARTITION).await.map_err(failed)?, assigned) {
             // Start an active replica even if it is not assigned, because its files may be newer than this node's copy
             // of the metadata.
             (Some(ReplicaMarker::Active(id)), _) if !is_obsolete(id) => self.start_metadata_replica(id, false).await,
             (None, Some(id)) => self.start_metadata_replica(id, false).await,
-            (Some(marker), Some(id)) if follows(marker, id) => {
+            (Some(marker), Some(id)) if is_superseded(marker, id) => {
                 self.ctx.env.prepare_replica(METADATA_PARTITION, id).await.map_err(failed)?;
                 self.table.forget_recovered(METADATA_PARTITION);
                 self.start_metadata_replica(id, true).await

@@ -1,4 +1,4 @@
-//! Keeps the local copy of the metadata current. A node with a metadata replica copies from that. Other nodes watch all
+//! Keeps the local copy of the metadata current. A node with a metadata replica copies its state. Other nodes watch all
 //! metadata nodes, because any one of them may be isolated and outdated.
 
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ const WATCH_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// this bounds what a large cluster fetches per second.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(2);
 
-/// The longest that new metadata waits for its save before it takes effect. A stalled disk must not keep a revoked API
+/// The longest that new metadata waits to be saved before it takes effect. A stalled disk must not keep a revoked API
 /// key valid.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -157,7 +157,7 @@ pub(crate) async fn sync_from_peers(metadata: Arc<Metadata>) {
     }
 }
 
-/// Watches one node for metadata that is newer than `known`. Returns `None` if the node did not respond.
+/// Watches one node for metadata that is newer than `known`. The result is `None` if the call failed.
 async fn watch_one(peers: Peers, to: NodeId, known: Arc<ClusterMetadata>) -> (NodeId, Option<WatchResult>) {
     match fetch(&peers, to, &known).await {
         Ok(newer) => (to, Some(newer)),

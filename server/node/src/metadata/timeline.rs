@@ -1,4 +1,4 @@
-//! Confirms or starts this node's timeline, and refuses requests that were prepared in a lost one.
+//! Confirms or starts this node's timeline, and refuses requests that were prepared in a rolled-back one.
 //!
 //! A [*timeline*](stoa_protocol::timeline) is a period in which the cluster's state cannot have been rolled back: it
 //! ends when all nodes are down at once. A node cannot tell a restart from a volume rollback, so it trusts the timeline
@@ -84,8 +84,9 @@ impl Metadata {
         current
     }
 
-    /// Refuses a request that its sender may have prepared from state that a rollback has erased. The response tells
-    /// the sender the current timeline. Reads pass, because clients check their responses and lost IDs are not reused.
+    /// Refuses a request that its sender may have prepared from state that a rollback has erased. `seen` is the
+    /// sender's map version. The response tells the sender the current timeline. Reads pass, because clients check
+    /// their responses and erased IDs are not reused.
     pub(crate) fn check_timeline(&self, kind: AnyKind, seen: MapVersion) -> Result<(), ErrorBody> {
         let has_positions =
             matches!(kind, AnyKind::Base(Kind::Changes | Kind::Scan | Kind::CommitIndex | Kind::ReportSources));
@@ -107,7 +108,7 @@ impl Metadata {
     }
 
     /// Refuses a request that continues from a stream or scan position, unless the timeline is confirmed and the
-    /// sender's map version belongs to it. Otherwise the sender may not know of a rollback.
+    /// sender's map version belongs to it. A sender with an older version may not know of a rollback.
     pub(crate) fn check_same_timeline(&self, seen: MapVersion) -> Result<(), ErrorBody> {
         let message = if self.is_unconfirmed() {
             "all nodes have restarted, and the metadata group has not started a new timeline yet"
@@ -132,8 +133,8 @@ impl Metadata {
         self.check_timeline(kind, seen)
     }
 
-    /// Waits briefly for a new cluster to leave its first version, after which it can start a timeline. Without one, a
-    /// rebuilt cluster would issue the same first IDs as its predecessor.
+    /// Waits briefly for a new cluster to be upgraded from the first cluster version, after which it can start a
+    /// timeline. Without a timeline, a rebuilt cluster would issue the same first IDs as its predecessor.
     pub(crate) async fn await_first_timeline(&self, timeout: Duration) {
         let is_forming = || {
             let state = self.ctx.state();
@@ -250,9 +251,9 @@ impl Metadata {
         (1..self.timeline.first_version.load(Ordering::Acquire)).contains(&seen.0)
     }
 
-    async fn wait_while(&self, timeout: Duration, holds: impl Fn() -> bool) {
+    async fn wait_while(&self, timeout: Duration, condition: impl Fn() -> bool) {
         let deadline = self.ctx.now().plus(WAIT_MAX.min(timeout / 2));
-        while holds() && self.ctx.now() < deadline {
+        while condition() && self.ctx.now() < deadline {
             stoa_env::sleep(POLL).await;
         }
     }

@@ -27,7 +27,7 @@ const REQUESTED_TRANSFERS_MAX: usize = 32;
 /// The pause between the transfer attempts of a node with a disk fault. An attempt may cause an election, which needs
 /// time.
 const TRANSFER_RETRY: Duration = Duration::from_secs(3);
-/// The most concurrent transfers. Each keeps its group awake for another second.
+/// The most concurrent transfers. Each keeps its Raft group from quiescing for another second.
 const CONCURRENT_TRANSFERS_MAX: usize = 128;
 
 /// The preferred leader of each partition: the node of its first replica, unless another would lead at least two fewer
@@ -65,7 +65,6 @@ fn balance(choices: &[Vec<NodeId>]) -> Vec<NodeId> {
     preferred_leaders
 }
 
-/// The state that the balancing loop keeps between checks.
 #[derive(Default)]
 struct LoopState {
     /// The partitions whose preferred leader is this node, as of a map version.
@@ -172,8 +171,8 @@ impl Placement {
     }
 
     /// Starts a transfer for each group that this node leads. Each attempt begins with a different voter, because one
-    /// may be unable to lead. Groups that are in `started` for their term are skipped, or a second voter would campaign
-    /// against the first.
+    /// may be unable to lead. Groups that are in `started` with their current term are skipped, because a second
+    /// transfer would make two voters campaign against each other.
     async fn transfer_once(&self, attempt: usize, started: &mut BTreeSet<(PartitionId, u64)>) {
         let to_any = async |replica: Arc<Replica>| {
             let term = replica.raft_status().term;

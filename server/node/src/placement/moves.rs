@@ -23,7 +23,7 @@ pub(crate) async fn drive_moves(placement: Arc<Placement>) {
             driven.spawn(placement.clone().drive(moved));
         }
         for hosted in placement.table.all_leading() {
-            for learner in unknown_learners(&hosted.replica, &state) {
+            for learner in abandoned_learners(&hosted.replica, &state) {
                 let hosted = hosted.clone();
                 driven.spawn(async move { remove_learner(&hosted.replica, learner).await });
             }
@@ -38,8 +38,8 @@ pub(crate) async fn drive_moves(placement: Arc<Placement>) {
     }
 }
 
-/// The learners of aborted moves: their IDs are known to the metadata, but no move has them as its target.
-fn unknown_learners(replica: &Replica, state: &ClusterMetadata) -> Vec<ReplicaId> {
+/// The learners of aborted moves: the metadata has issued their IDs, but no move has them as its target.
+fn abandoned_learners(replica: &Replica, state: &ClusterMetadata) -> Vec<ReplicaId> {
     let incoming = state.move_of(replica.partition()).map(|moved| moved.to.id);
     let learners = replica.members().learners.into_iter().map(|(id, _)| id);
     learners.filter(|id| Some(*id) != incoming && state.knows_replica(*id)).collect()
@@ -105,7 +105,6 @@ impl Placement {
         }
     }
 
-    /// Reports a finished step to the metadata group.
     async fn report_move(&self, report: &MoveReport) -> Result<(), ErrorBody> {
         let body = encode_request(&Caller::default(), report);
         self.metadata.submit(Kind::Move, &body, &MetadataCommand::ReportMove(*report)).await

@@ -23,11 +23,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// such as a bad disk.
 const RETRY_AFTER: Duration = Duration::from_secs(1_800);
 
-type Lost = (PartitionId, ReplicaId);
+type LostReplica = (PartitionId, ReplicaId);
 
 /// Rebuilds the replicas that have been permanently failed for `after`.
 pub(crate) async fn rebuild(placement: Arc<Placement>, after: Duration) {
-    let mut since: BTreeMap<Lost, BootTime> = BTreeMap::new();
+    let mut since: BTreeMap<LostReplica, BootTime> = BTreeMap::new();
     let mut started: BTreeMap<PartitionId, BootTime> = BTreeMap::new();
     loop {
         placement.ctx.scan_sleep(CHECK_INTERVAL).await;
@@ -50,7 +50,7 @@ pub(crate) async fn rebuild(placement: Arc<Placement>, after: Duration) {
 
 impl Placement {
     /// The replicas assigned to this node that neither retrying nor waiting can repair.
-    fn lost_replicas<'a>(&self, state: &'a ClusterMetadata) -> Vec<(&'a PartitionInfo, Lost)> {
+    fn lost_replicas<'a>(&self, state: &'a ClusterMetadata) -> Vec<(&'a PartitionInfo, LostReplica)> {
         let is_registered = state.is_registered(&self.ctx.info);
         let partitions = state.map.sets.iter().flat_map(|set| &set.partitions).filter(|_| is_registered);
         let here = partitions.filter_map(|partition| {
@@ -68,8 +68,8 @@ impl Placement {
         }
     }
 
-    /// Requests a new replica in place of a failed one, if its group does not need it. Returns whether the rebuild has
-    /// started.
+    /// Requests a new replica in place of a failed one, if its Raft group can do without the failed one. Returns
+    /// whether the rebuild has started.
     async fn replace_here(&self, state: &ClusterMetadata, partition: &PartitionInfo, replica: ReplicaId) -> bool {
         let id = partition.id;
         if !self.metadata.replicas.is_removable_voter(state, partition, replica).await {

@@ -24,7 +24,7 @@ impl Reads {
     ) -> Option<Result<FramedBody, ErrorBody>> {
         let request = &read.request;
         let ready = if request.is_mixed() { None } else { Some(self.prepare_all(cache.table, request)?) };
-        // A revocation applies from the next read on, even within a cache window.
+        // A revocation applies from the next read on, even if `cache` still holds older metadata.
         let newer = (self.ctx.map_version() != cache.state.map.version).then(|| self.ctx.state());
         let state = newer.as_deref().unwrap_or(cache.state);
         Some(self.access.gate.admit(from, read, state).map(|admitted| {

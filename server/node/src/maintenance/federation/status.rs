@@ -1,4 +1,5 @@
-//! The status of the federation. The metadata leader has it, because it runs the agent and serves the members.
+//! Reports the status of the federation. The metadata leader does so, because it runs the federation agent and, in the
+//! home cluster, receives the reports of the member clusters.
 
 use std::time::Duration;
 

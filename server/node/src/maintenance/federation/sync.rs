@@ -39,7 +39,7 @@ impl FederationEndpoint {
             }
             _ => self.ctx.state().catalog.may_operate(&who).map(|()| None)?,
         };
-        // An item that a member cannot decode would keep all later changes from it, including revocations.
+        // A member that cannot decode an item would apply no later change, not even a revocation.
         let omits_extensions = member.is_some() && client_version < Some(EXTENSIONS_VERSION);
         let is_old = member.is_some() && client_version < Some(GENERATIONS_VERSION);
         // A deposed leader must not confirm that a copy is current.
@@ -77,7 +77,7 @@ impl FederationEndpoint {
         if member.as_ref().is_some_and(|name| after.catalog.federation().and_then(|of| of.cluster(name)).is_none()) {
             return Err(ErrorBody::new(ErrorCode::Forbidden, format!("{who} has left the federation")));
         }
-        // A member with an older release notices a rollback only by a revision below its own, so it first gets the
+        // An older member notices a rollback of this cluster only by a revision below its own, so it first gets the
         // revision from before the restart.
         if let Some((name, to)) =
             member.as_ref().filter(|_| is_old).and_then(|of| Some((of, after.unchecked_since(of)?)))
@@ -135,8 +135,7 @@ impl FederationEndpoint {
         };
         let mut updated = known.clone();
         updated.contact = std::mem::take(&mut report.contact);
-        // Invalid contact details are only reported, because failing the request would keep revocations from the
-        // member.
+        // Invalid contact details are only reported, because a member whose requests fail receives no revocations.
         if updated != *known
             && let Err(error) = updated
                 .check()
@@ -162,7 +161,7 @@ impl FederationEndpoint {
     }
 }
 
-/// The problems of a member that only its home can see.
+/// The problems of a member that only the home cluster can detect.
 fn problems_of(state: &ClusterMetadata, member: &str, version: Option<u32>) -> Vec<String> {
     let mut problems = Vec::from_iter(state.refused_takeovers(member).iter().map(|of| refusal(state, of, member)));
     if version < Some(GENERATIONS_VERSION) && state.cluster_version < LOADS_VERSION && state.timelines().has_restarted()
@@ -196,7 +195,7 @@ fn problems_of(state: &ClusterMetadata, member: &str, version: Option<u32>) -> V
 
 /// The feature groups that a member does not get, because it could not decode them.
 fn withheld<'c>(catalog: &'c Catalog, member: &str, version: Option<u32>) -> impl Iterator<Item = &'c FeatureGroup> {
-    if_older(version).into_iter().flat_map(move |version| catalog.unsupported_groups(member, version))
+    version_if_older(version).into_iter().flat_map(move |version| catalog.unsupported_groups(member, version))
 }
 
 /// The views that a member does not get, because it could not serve them.
@@ -205,10 +204,10 @@ fn withheld_views<'c>(
     member: &str,
     version: Option<u32>,
 ) -> impl Iterator<Item = &'c FeatureView> {
-    if_older(version).into_iter().flat_map(move |version| catalog.unsupported_views(member, version))
+    version_if_older(version).into_iter().flat_map(move |version| catalog.unsupported_views(member, version))
 }
 
-fn if_older(version: Option<u32>) -> Option<u32> {
+fn version_if_older(version: Option<u32>) -> Option<u32> {
     Some(version.unwrap_or(0).max(FEDERATION_VERSION)).filter(|version| *version < SUPPORTED_VERSIONS.1)
 }
 

@@ -33,15 +33,15 @@ use super::GarbageCollector;
 use crate::context::{LOOP_INTERVAL, PEER_TIMEOUT};
 use crate::replicas::HostedReplica;
 
-/// The longest pause of sweeps after partition time has leapt, so that clocks that were wrong at startup can be
-/// corrected.
+/// The longest pause of sweeps after partition time has leapt far ahead, as after a long downtime. The pause leaves
+/// time to correct clocks that were wrong at startup.
 const LEAP_PAUSE_US_MAX: i64 = 3_600_000_000;
 
 /// The rows that one step examines: a few milliseconds of work.
 const STEP_ROWS: usize = SWEEP_ROWS_MAX as usize;
 
-/// How long a step continues with further partitions while their passes end. Each step scans all replicas, which would
-/// be wasteful just to end one pass.
+/// How long `sweep_step` moves on to further partitions when its steps only complete passes. Each call lists all
+/// replicas, which would be wasteful just to complete one pass.
 const STEP_MAX: Duration = Duration::from_millis(2);
 
 /// The pause after removing rows of a dropped feature group. Writes to the partition are applied meanwhile.
@@ -56,7 +56,6 @@ const PASS_SHARE: i64 = 16;
 const PASS_EVERY_MIN: Duration = Duration::from_secs(5);
 const PASS_EVERY_MAX: Duration = Duration::from_secs(3_600);
 
-/// The progress of sweeping one partition.
 struct SweepPass {
     /// When the next pass begins.
     due: BootTime,
@@ -81,8 +80,8 @@ pub(crate) async fn sweep(gc: Arc<GarbageCollector>) {
 }
 
 impl GarbageCollector {
-    /// Takes a step in the next due partitions after `last`, and in further ones if those passes end. Returns the last
-    /// partition that took a step.
+    /// Takes a step in the next due partitions after `last`, and in further ones if all those passes complete. Returns
+    /// the last partition that took a step.
     async fn sweep_step(
         &self,
         passes: &mut BTreeMap<PartitionId, SweepPass>,
@@ -153,7 +152,7 @@ impl GarbageCollector {
         let definitions = hosted.view.definitions();
         let state = self.ctx.state();
         if pass.at.is_none() {
-            // Changing a feature group's retention hydrates all of it, and writes must not wait for that.
+            // Changing a feature group's retention loads all its rows into memory, and writes must not wait for that.
             let to_end: Vec<_> = dropped(&state, &definitions).filter(|group| !reader.is_hydrating(group.id)).collect();
             for group in &to_end {
                 self.expire_group(hosted, group).await?;
@@ -184,7 +183,7 @@ impl GarbageCollector {
         let first_hash = if group.id == from { first_hash } else { 0 };
         let after = Some((FeatureGroupId(group.id.0.saturating_add(1)), 0));
         if hosted.view.would_leap(now_us, self.ctx.now()) {
-            // Logging the leap in time starts the pause of sweeps on every replica.
+            // Logging the timestamp that makes partition time leap starts the pause of sweeps on every replica.
             hosted.replica.propose(Command::Stamp { stamp_us: now_us }.encode(), PEER_TIMEOUT).await?;
         }
         let (id, time_us, background) = (group.id, self.sweep_time(hosted, group, now_us), self.ctx.background());
@@ -251,7 +250,7 @@ impl GarbageCollector {
     }
 }
 
-/// The dropped feature groups in a partition whose rows have not been expired yet.
+/// The dropped feature groups in a partition that have not been given the shortest retention yet.
 fn dropped<'d>(state: &'d ClusterMetadata, definitions: &'d [FeatureGroup]) -> impl Iterator<Item = &'d FeatureGroup> {
     definitions.iter().filter(|group| !group.has_ended() && state.was_dropped(group.id))
 }

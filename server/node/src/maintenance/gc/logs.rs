@@ -21,10 +21,10 @@ use crate::replicas::{HostedReplica, StartupCatchUp};
 /// Without incremental snapshots, a log must reach the size of the last snapshot divided by this before the budget
 /// causes another.
 const WRITTEN_SHARE: u64 = 16;
-/// A log must also reach the budget divided by this. With many groups, half of an equal share is enough, so that at
-/// least one qualifies.
+/// The budget causes no snapshot of a log that is shorter than the budget divided by this. With many groups, the
+/// threshold drops to half of the budget per group, so that at least one log qualifies.
 const BUDGET_SHARE: u64 = 64;
-/// The most snapshots that the budget starts at once. They mostly wait for the disk, and merges can hold a slot for
+/// The most snapshots that the budget starts at once. They mostly wait for the disk, and one that merges files can take
 /// long.
 const CONCURRENT_SNAPSHOTS_MAX: usize = 8;
 /// The bytes of entries that are kept before a snapshot, for followers that lag slightly.
@@ -89,7 +89,6 @@ impl GarbageCollector {
     }
 }
 
-/// The space in the node's write-ahead log.
 #[derive(Debug, Clone, Copy)]
 struct WalSpace {
     live_bytes: u64,
@@ -118,8 +117,9 @@ impl WalSpace {
         CompactionLimits { after_max, kept_max: KEPT_BYTES, lagging_max }
     }
 
-    /// The most that one partition may retain for followers, given what each needs now. It gets what the others leave
-    /// unused, because the transfer of a large snapshot starts over if the log since then is gone when it ends.
+    /// The most log bytes that one partition may retain for followers, given what each partition needs now. It gets
+    /// what the others leave unused, because a follower needs another snapshot if the entries after a large one are
+    /// compacted during its transfer.
     fn fair_share(self, mut needs: Vec<u64>) -> u64 {
         let mut left = Self { leaders: 1, ..self }.bounds(u64::MAX).lagging_max;
         let mut share = left;

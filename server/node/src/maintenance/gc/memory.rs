@@ -16,21 +16,21 @@ const COMPACTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Compacts the memory of partitions that have applied nothing since the last scan. Busy partitions do that as they
 /// apply commands.
 pub(crate) async fn compact_memory(gc: Arc<GarbageCollector>) {
-    let mut seen: BTreeMap<PartitionId, LogIndex> = BTreeMap::new();
+    let mut applied_before: BTreeMap<PartitionId, LogIndex> = BTreeMap::new();
     loop {
         let mut compactions = JoinSet::new();
-        let mut now = BTreeMap::new();
+        let mut applied_now = BTreeMap::new();
         for hosted in gc.table.all_hosted() {
             let reader = hosted.view.reader();
             let (partition, applied) = (hosted.replica.partition(), reader.applied());
-            if reader.needs_compaction() && seen.get(&partition) == Some(&applied) {
+            if reader.needs_compaction() && applied_before.get(&partition) == Some(&applied) {
                 compactions.spawn(async move {
                     stoa_env::timeout(COMPACTION_TIMEOUT, hosted.replica.compact_memory()).await.is_ok()
                 });
             }
-            now.insert(partition, applied);
+            applied_now.insert(partition, applied);
         }
-        seen = now;
+        applied_before = applied_now;
         let pause = gc.table.scan_interval();
         let (is_compact, idle_sleep) = (compactions.is_empty(), gc.ctx.scan_sleep(pause));
         join_each(compactions, drop).await;

@@ -1,4 +1,4 @@
-//! Who may change a feature group's [generations](super), and how those that loads fill appear to older clients.
+//! Who may change a feature group's [generations](super), and how older clients see generations that a load filled.
 
 use stoa_catalog::Principal;
 use stoa_protocol::generation::{Activation, Cause, Fill, GenerationCommand, Generations};

@@ -9,6 +9,7 @@ use stoa_env::BootTime;
 /// already long.
 const OBSERVATIONS_MAX: usize = 64;
 
+/// The peer positions that this node has not reached, oldest first, each with the time it was first seen.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog(VecDeque<(u64, BootTime)>);
 

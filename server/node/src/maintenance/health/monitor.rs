@@ -36,9 +36,9 @@ pub(crate) struct Findings {
     pub silent: BTreeSet<NodeId>,
     /// False until peers have been probed: an empty `unreachable` says nothing before that.
     pub probed: bool,
-    /// Why the metadata may be out of date.
+    /// Why this node's copy of the metadata may be out of date, or `None` if it is current.
     pub stale_metadata: Option<String>,
-    /// Whether this node had no faults, and whether some peer had none.
+    /// Whether this node had no faults apart from clock skew and network faults, and whether a peer said the same.
     pub healthy: bool,
     pub has_healthy_peer: bool,
 }
@@ -64,7 +64,7 @@ struct Monitor {
     shared: (MapVersion, BTreeMap<NodeId, Vec<PartitionId>>),
     last_contact: BTreeMap<NodeId, BootTime>,
     replicas: BTreeMap<(PartitionId, ReplicaId), Tracked>,
-    /// The recovery epoch that `replicas` belongs to.
+    /// The epoch that `replicas` belongs to. Each recovery from a lost quorum starts a new epoch.
     epoch: u64,
     metadata: Backlog,
     metadata_contact: BootTime,

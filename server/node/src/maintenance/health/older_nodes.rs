@@ -13,7 +13,7 @@ use stoa_raft::metadata::ClusterMetadata;
 use super::Health;
 use super::survey::REPORT_TIMEOUT;
 
-/// How long an older node gets to reach what its peers had committed. It does not detect its own lag.
+/// How long an older node gets to reach its peers' commit indexes. Such a node does not detect its own lag.
 const CATCH_UP: Duration = Duration::from_millis(500);
 
 type Committed = BTreeMap<PartitionId, LogIndex>;

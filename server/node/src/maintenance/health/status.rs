@@ -32,7 +32,7 @@ impl Health {
         for hosted in self.table.all_hosted() {
             let reader = hosted.view.reader();
             let mut status = self.replica_status(&hosted.replica, disk.as_deref());
-            // Raft only learns the applied index after a whole run of entries has been applied.
+            // Raft only learns the applied index after a whole batch of entries has been applied.
             status.applied = status.applied.max(reader.applied().min(status.committed));
             status.rows = reader.rows();
             status.bytes = reader.memory().total;

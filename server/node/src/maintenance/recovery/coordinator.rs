@@ -104,7 +104,8 @@ impl Recovery {
         refuse(ErrorCode::NotReady, format!("node {} has newer metadata than node {}", node.id, self.ctx.info.id))
     }
 
-    /// The metadata to continue from. Redirects unless this node is the only one that may coordinate.
+    /// The metadata that the recovery builds on. Fails with `NotLeader` unless this node is the coordinator: the
+    /// metadata leader or, if that group has lost its quorum, the survivor that ranks first.
     async fn base_metadata(&self, situation: &Situation<'_>) -> Result<ClusterMetadata, ErrorBody> {
         let Situation { state, survivors, .. } = *situation;
         if !situation.has_lost_quorum(METADATA_PARTITION, &state.map.root) {
@@ -162,7 +163,7 @@ impl Recovery {
     }
 }
 
-/// Whether the latest recovery gave up exactly these nodes, and none of them has been lost again.
+/// Whether the latest recovery declared exactly these nodes lost, and none has been lost again.
 fn is_repeated(state: &ClusterMetadata, lost: &[NodeId], outsiders: &[Inventory]) -> bool {
     let mut nodes = lost.iter().filter_map(|node| state.map.node(*node));
     let runs = |incarnation| outsiders.iter().any(|found| found.node.incarnation == incarnation);
@@ -205,8 +206,8 @@ fn check_confirmed(plan: &RecoveryPlan, request: &RecoverRequest) -> Result<(), 
     refuse(ErrorCode::Conflict, format!("nothing was changed: {obstacle}"))
 }
 
-/// The commands that raise the cluster version to one with recovery, if it is lower. All running nodes support that
-/// version, and the lost ones would block the upgrade forever.
+/// The commands that raise the cluster version to the first that supports recovery, if it is lower. All running nodes
+/// support that version. The lost ones would block the upgrade forever, so the commands declare that they do too.
 fn upgrade_commands(Situation { state, .. }: &Situation<'_>) -> Vec<MetadataCommand> {
     if state.cluster_version >= BACKUP_VERSION {
         return Vec::new();

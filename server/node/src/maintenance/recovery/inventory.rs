@@ -67,6 +67,7 @@ impl Recovery {
         }
     }
 
+    /// A partition whose replica is assigned to this node and can still start, but is not running yet.
     fn starting(&self, state: &ClusterMetadata) -> Option<PartitionId> {
         let may_start = |partition| self.table.failure(partition).is_none_or(|failure| failure.is_transient());
         let assigned = state.metadata_replica_on(&self.ctx.info);
@@ -124,7 +125,7 @@ impl Recovery {
         }
     }
 
-    /// The processes that respond as one of the lost nodes, or as a node without a registered data directory.
+    /// Inspects the *outsiders*: processes that respond as a lost node, or as one without a registered data directory.
     pub(super) async fn inspect_outsiders(&self, lost: &[NodeId]) -> Result<Vec<Inventory>, ErrorBody> {
         let (state, peers) = (self.ctx.state(), &self.ctx.env.peers);
         let mut places: BTreeSet<_> = lock(&self.unregistered).clone().into_iter().collect();
@@ -154,7 +155,7 @@ impl Recovery {
         let (me, version, mut calls) = (self.ctx.info.id, state.map.version, Vec::new());
         let unregistered = lock(&self.unregistered).clone();
         for node in state.map.nodes.iter().filter(|node| node.id != me && is_survivor(state, lost, node.id)) {
-            // A survivor that restarted at another address could not register it.
+            // A survivor that restarted at another address could not register that address without a quorum.
             let peers = &self.ctx.env.peers;
             let peers = unregistered.get(&node.id).map_or_else(|| peers.clone(), |addr| peers.at(node.id, *addr));
             calls.push(inspect(peers, node.id, version));

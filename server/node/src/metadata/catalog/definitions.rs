@@ -164,7 +164,7 @@ impl CatalogRequests {
         .await
     }
 
-    /// Refuses to remove a mirror while its primary is silent, because the mirror may be the last copy.
+    /// Refuses to remove a project's mirror while its primary cluster is silent, because it may be the last copy.
     pub(crate) async fn check_removed_mirrors(
         &self,
         wanted: &[Definition],

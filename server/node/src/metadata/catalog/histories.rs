@@ -20,7 +20,7 @@ use super::older_clients::refuse_unchecked_load;
 use super::sources::truncate;
 use crate::metadata::propose::Attempt;
 
-/// The catalog and the records at one log index.
+/// The catalog and the status records, such as the reports of archivers, as of one index of the metadata log.
 pub(crate) struct CatalogRecords {
     pub catalog: Catalog,
     pub records: Records,
@@ -96,8 +96,8 @@ impl CatalogRequests {
     ) -> Result<Vec<u8>, ErrorBody> {
         let recorded = self.metadata.read_metadata(attempt.timeout, CatalogRecords::of).await?;
         let catalog = &recorded.catalog;
-        // In a mirror, an operator may report too: one who moves the project here tells this cluster where the table
-        // is.
+        // If this cluster only mirrors the project, an operator may report too: an operator who moves the project here
+        // tells this cluster where the history table is.
         if catalog.is_primary(&recorded.group(group)?.project) || catalog.may_operate(&who).is_err() {
             catalog.may_archive(&who, group)?;
         }
@@ -128,6 +128,7 @@ impl CatalogRequests {
         self.metadata.propose_record(RecordChange::Flush(group), attempt).await
     }
 
+    /// For a feature group that has just moved here, returns a position after its last write in the old cluster.
     pub(crate) async fn moved_after(
         &self,
         (who, group): (Principal, FeatureGroupId),

@@ -27,7 +27,7 @@ impl CatalogRequests {
         let (catalog, loads) =
             self.metadata.read_metadata(timeout, |of| (of.state().catalog.clone(), of.state().loads.clone())).await?;
         let group = catalog.open_group(&who, &GroupRequest { project, name, version })?;
-        // A grant does not reveal who writes a feature group, or from where.
+        // A grant to read a feature group must not reveal who writes it, or from where.
         if !catalog.may_see(&who, &Subject::Project(group.project.clone())) {
             let message = format!("{who} needs a role in project {} to list its loads", group.project);
             return Err(ErrorBody::new(ErrorCode::Forbidden, message));
@@ -46,7 +46,7 @@ impl CatalogRequests {
         state.catalog.may_write(&who, group.id)?;
         check_details(&load)?;
         // Only the client can apply all data quality checks: partition leaders cannot check a whole load, and never see
-        // the rows that go straight to history.
+        // the rows that are written directly to the history table.
         let is_offline = load.mode == LoadMode::Backfill || state.catalog.is_offline(&group);
         let mut unchecked = CheckResults::default();
         // Older clients apply no checks. Their deletes from an offline-only feature group need none, and are recorded

@@ -22,7 +22,7 @@ use crate::metadata::propose::Attempt;
 
 const RUN_EVERY: Duration = Duration::from_millis(500);
 
-/// For each feature group whose online rows are to be deleted, the ticket of the flush that its archiver must confirm.
+/// For each feature group to be emptied, the *ticket* (number) of the flush request that its archiver must confirm.
 type Tickets = BTreeMap<FeatureGroupId, u64>;
 
 /// Deletes the online rows of an offline-only feature group once its archiver has confirmed that the history has them.
@@ -43,6 +43,7 @@ pub(crate) async fn run(catalog: Arc<CatalogRequests>) {
 }
 
 impl CatalogRequests {
+    /// Lists the feature groups that serve no online reads, and why. `of` limits the list to one group or view.
     pub(crate) async fn list_unserved(&self, (who, of): (Principal, Option<Subject>)) -> Result<Vec<u8>, ErrorBody> {
         let state = self.ctx.state();
         let catalog = &state.catalog;
@@ -77,6 +78,7 @@ impl CatalogRequests {
         Ok(list.to_bytes())
     }
 
+    /// Lets a feature group that was offline-only serve reads.
     pub(crate) async fn finish_refill(
         &self,
         (who, id): (Principal, FeatureGroupId),

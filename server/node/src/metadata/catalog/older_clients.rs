@@ -51,7 +51,7 @@ pub(crate) fn encode_view(
     Ok(response.to_bytes())
 }
 
-/// Encodes the response to `Group`. An older client gets no checks, and leaves them to the leaders.
+/// Encodes the response to `Group`. An older client gets no quality checks, and leaves them to partition leaders.
 pub(crate) fn encode_group(
     group: FeatureGroup,
     catalog: &Catalog,
@@ -97,8 +97,8 @@ pub(crate) fn check_extensions(extensions: &ExtensionMap, client_version: Option
     Err(ErrorBody::new(ErrorCode::BadRequest, message))
 }
 
-/// Refuses a client that names a definition which it would misread. Forms before [`RANKING_VERSION`] are left out of the
-/// response instead, as released clients expect.
+/// Refuses a client that requests a definition which it would misread. Kinds of definition that predate
+/// [`RANKING_VERSION`] are left out of the response instead, as released clients expect.
 pub(crate) fn check_definitions<'d>(
     definitions: impl IntoIterator<Item = &'d Definition>,
     client_version: Option<u32>,
@@ -132,7 +132,7 @@ pub(crate) trait ListsDefinitions: Wire {
 
     /// Encodes the response for a client that supports cluster versions up to `client_version`, if it has stated one.
     fn encode_for(mut self, catalog: &Catalog, client_version: Option<u32>) -> Vec<u8> {
-        // Clients state their version since sources were introduced.
+        // A client that states no version predates sources.
         let version = client_version.unwrap_or(0).max(SOURCES_VERSION - 1);
         if version < SUPPORTED_VERSIONS.1 {
             self.limit_to(version, catalog);

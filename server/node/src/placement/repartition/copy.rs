@@ -57,7 +57,7 @@ struct Copier<'a> {
 }
 
 impl Placement {
-    /// Takes a source that this node leads from its current stage to the switch.
+    /// Runs the remaining steps above for a source partition that this node leads. `id` identifies the split or merge.
     pub(super) async fn copy(&self, source: &HostedReplica, id: PartitionSetId) -> Result<(), ErrorBody> {
         let partition = source.replica.partition();
         let plan = active_plan(self, id)?;
@@ -104,7 +104,7 @@ impl Placement {
     }
 }
 
-/// Whether writes can wait for another round like the last. Fails if the copy cannot catch up with them.
+/// Whether writes may be blocked for another round like the last. Fails if the copy cannot catch up with the writes.
 fn may_seal(rounds: u32, bytes: usize, took: Duration) -> Result<bool, ErrorBody> {
     match rounds {
         _ if bytes <= SMALL_BYTES => Ok(true),
@@ -173,7 +173,7 @@ impl Copier<'_> {
         self.source.replica.query_machine(export).await
     }
 
-    /// Sends each target the command for its position in the plan, and returns their results.
+    /// Sends each target the step that `transfer` returns for its position in the plan. Returns the targets' results.
     async fn send_to_all(&self, transfer: impl Fn(usize) -> RepartitionStep) -> Result<Vec<LogIndex>, ErrorBody> {
         let targets = self.plan.targets.iter().enumerate();
         let sent: Vec<_> = targets.map(|(at, target)| self.send(target, self.entry(transfer(at)))).collect();

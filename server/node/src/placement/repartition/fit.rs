@@ -20,10 +20,10 @@ use crate::placement::scaling::Scaling;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause after a request for a partition. If the split or merge is aborted, the cause may persist.
+/// How long a partition is skipped after its split or merge was requested. If that is aborted, the cause may persist.
 const RETRY_AFTER: Duration = Duration::from_secs(600);
 
-/// The pause after a split was found not to fit. Each check surveys all nodes.
+/// How long a partition is skipped after a node lacked the space for its split. Each check surveys all nodes.
 const NO_SPACE_RETRY: Duration = Duration::from_secs(30);
 
 /// Requests the splits and merges that are due, once per second.
