@@ -28,7 +28,7 @@ const KIND_DEFINE: u8 = 1;
 const KIND_WRITE: u8 = 2;
 const KIND_STAMP: u8 = 3;
 const KIND_SWEEP: u8 = 4;
-const KIND_TRANSFER: u8 = 5;
+const KIND_REPARTITION: u8 = 5;
 const KIND_RESTORE: u8 = 6;
 const KIND_REMAINDER: u8 = 7;
 const KIND_REPLACE: u8 = 8;
@@ -47,12 +47,12 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///
 /// ```text
 ///  0  u8   version, 1
-///  1  u8   kind: 0 noop, 1 define, 2 write, 3 stamp, 4 sweep, 5 transfer, 6 restore, 7 write remainder, 8 replace,
-///          20 copied write
+///  1  u8   kind: 0 noop, 1 define, 2 write, 3 stamp, 4 sweep, 5 repartition, 6 restore, 7 write remainder,
+///          8 replace, 20 copied write
 ///  2  u8   flags: 1 the write belongs to a writer session; 2 (define, write) each value has its own event time
 ///  3  5 zeros
 ///  8  define: the feature group
-///     write:  i64 stamp, u128 session, u64 sequence (both 0 without a step), then at 40 the row batch
+///     write:  i64 stamp, u128 session, u64 sequence (both 0 without a session), then at 40 the row batch
 ///     stamp:  i64 stamp
 ///     sweep:  i64 stamp, u64 feature group, u64 first hash, u64 last hash, u32 maximum row count
 ///     guarded sweep (kind 40):  as a sweep, then u32 schema version (cluster version 15)
@@ -62,7 +62,7 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///     restore:   i64 stamp, u64 feature group, stored rows (cluster version 10)
 ///     replace:   as a restore (version 13)
 ///     insert (kind 60):  as a restore (version 16)
-///     purge (kind 100):  u64 purge, list of u64 feature groups (version 18)
+///     purge (kind 100):  u64 purge ID, list of u64 feature groups (version 18)
 ///     packed (kind 121):  u64 count, then for each write a u64 length and its command (version 20)
 ///     write remainder:  as a write, but at 40 u64 hash of the original batch, then the remaining rows, if any (version 12)
 ///     copied write:     as a write remainder, with the conversion and zeros to a multiple of 8 before the rows (version 15)
@@ -118,7 +118,7 @@ pub enum Command {
         content: u64,
         /// The rows for the current generation.
         batch: RowBatch,
-        /// The conversion for the staged one, and its result, which is not stored.
+        /// The conversion of `batch` for the staged generation, and its result, which is recomputed instead of logged.
         copy: Box<(Retarget, RowBatch)>,
     },
     /// Several writes.
@@ -147,9 +147,9 @@ pub enum Command {
         /// The new time, in microseconds since 1970.
         stamp_us: i64,
     },
-    /// Makes later snapshots reuse no earlier chunk of some feature groups. It changes no row.
+    /// Keeps later snapshots from reusing chunks of these feature groups, which may hold erased values. No row changes.
     Purge {
-        /// The purge. A repeated command has no effect.
+        /// Identifies the purge. A repeated command has no effect.
         round: MapVersion,
         /// The feature groups.
         groups: Vec<FeatureGroupId>,
@@ -332,7 +332,7 @@ impl Command {
                 rows.put(out);
             }
             Self::Repartition { stamp_us, transfer } => {
-                put_head(KIND_TRANSFER, 0, out);
+                put_head(KIND_REPARTITION, 0, out);
                 stamp_us.put(out);
                 transfer.put(out);
             }
@@ -414,7 +414,9 @@ impl Command {
                     _ => Self::GuardedSweep { sweep, schema_version: u32::get(&mut input)? },
                 }
             }
-            KIND_TRANSFER => Self::Repartition { stamp_us: Wire::get(&mut input)?, transfer: Wire::get(&mut input)? },
+            KIND_REPARTITION => {
+                Self::Repartition { stamp_us: Wire::get(&mut input)?, transfer: Wire::get(&mut input)? }
+            }
             KIND_RESTORE | KIND_REPLACE | KIND_INSERT => {
                 let ((stamp_us, group), rows) = Wire::get(&mut input)?;
                 match kind {

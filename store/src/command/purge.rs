@@ -6,7 +6,7 @@ use stoa_protocol::{LogIndex, MapVersion};
 /// The last purge in a partition's log. Snapshots include it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PurgeMark {
-    /// The purge.
+    /// Identifies the purge.
     pub round: MapVersion,
     /// Earlier entries and snapshots may hold erased values. It is 0 if no purge has affected the partition.
     pub index: LogIndex,

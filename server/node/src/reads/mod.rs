@@ -56,7 +56,6 @@ impl Reads {
         })
     }
 
-    /// Starts the background loop.
     pub(crate) fn start(self: &Arc<Self>) {
         self.ctx.spawn_critical("refresh staleness", refresh::refresh_staleness(self.clone()));
     }

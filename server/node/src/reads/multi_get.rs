@@ -1,7 +1,7 @@
 //! Multi-gets. Each sub-request is served by this node's replica of its partition, and fails independently.
 //!
-//! A local read is served immediately. A sub-request that needs a read index from the leader, or a position that is not
-//! applied yet, is served after waiting for it. Sub-requests that are ready at the same time are read together.
+//! A sub-request is served immediately, unless it must wait for a read index from the leader, or for the replica to
+//! apply the index in its `at_least`. Sub-requests that are ready at the same time are read together.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -178,8 +178,8 @@ impl Reads {
         builder.finish(Form::Full, |error| error.map_version = self.ctx.map_version())
     }
 
-    /// Prepares all sub-requests, or returns `None` if one would have to wait. A replica that is not serving fails here
-    /// too: the node is busiest while replicas catch up, and the client needs its time to try another.
+    /// Prepares all sub-requests, or returns `None` if one would have to wait. One whose replica is not serving fails
+    /// at once: the node is busiest while replicas catch up, and the client needs time to retry elsewhere.
     pub(crate) fn prepare_all<'t>(&self, table: &'t Table, request: &ReadRequest) -> Option<ReadyBatch<'t>> {
         let ReadLevel::Local { max_staleness, on_stale } = request.level else { return None };
         let bound = StalenessBound { max_staleness, on_stale, received: self.ctx.now() };
@@ -294,8 +294,8 @@ impl Reads {
         self.read_ready(builder, ready);
     }
 
-    /// Waits for the position that a local read requires, and for a read index that satisfies its staleness bound.
-    /// Missing the position is always an error, but missing the index need not be.
+    /// Waits until the replica has applied the sub-request's `at_least` and the read index `index`. Missing `at_least`
+    /// is an error. Missing `index` only leaves the rows staler, which `bound` may allow.
     async fn wait_local(
         &self,
         at: usize,

@@ -32,7 +32,7 @@ use crate::replicas::serving::{Served, Table};
 /// work.
 const KEY_BYTES_MAX: usize = FRAME_BYTES_MAX;
 
-/// How far the time by which rows expire may lag: the resolution of the node's timers.
+/// How far a cached reader's time, by which rows expire, may lag: the resolution of the node's timers.
 const TIME_RESOLUTION: Duration = Duration::from_millis(1);
 
 const ABSENT: u16 = u16::MAX;
@@ -53,7 +53,7 @@ struct CachedGroup<'g> {
     set: &'g PartitionSet,
     readers: ReaderCache<'g>,
     /// For each partition of the set, its slot in `readers`, or [`ABSENT`].
-    numbers: Vec<u16>,
+    slots: Vec<u16>,
     /// Indexed by slot.
     partitions: Vec<CachedPartition<'g>>,
     /// The number of sub-requests so far.
@@ -70,17 +70,17 @@ struct CachedPartition<'g> {
     is_behind: bool,
     /// When the cached reader's time was last set.
     timed: BootTime,
-    /// The last sub-request that had a key in this partition.
+    /// The value of `CachedGroup::sections` when a sub-request last had a key in this partition.
     sub_request: u32,
 }
 
 /// The partitions of one sub-request's keys.
 struct Routing {
     /// The slot of each key's partition, followed by the distinct slots.
-    numbers: Vec<u16>,
+    slots: Vec<u16>,
     reaches: Vec<ReplicaProgress>,
     applied: LogIndex,
-    /// The time up to which all of the partitions are complete, or `None` if one does not know.
+    /// The time up to which all of the replicas have every acknowledged write, or `None` if one does not know.
     reached: Option<BootTime>,
     age: Option<Duration>,
     /// Whether any of the replicas lags or has no quorum.
@@ -97,9 +97,9 @@ impl<'g> ReadCache<'g, '_> {
         let Err(at) = self.position(id) else { return self.position(id).ok() };
         let group = &self.state.catalog.group(id).filter(|_| !self.state.is_restoring(id))?.group;
         let set = self.state.map.set(group.set)?;
-        let (key_types, numbers) = (group.entity.key_types(), vec![ABSENT; set.partitions.len()]);
+        let (key_types, slots) = (group.entity.key_types(), vec![ABSENT; set.partitions.len()]);
         let (readers, partitions) = (ReaderCache::new(id), Vec::new());
-        self.groups.insert(at, CachedGroup { group, key_types, set, readers, numbers, partitions, sections: 0 });
+        self.groups.insert(at, CachedGroup { group, key_types, set, readers, slots, partitions, sections: 0 });
         Some(at)
     }
 }
@@ -108,14 +108,14 @@ impl CachedGroup<'_> {
     /// Returns the slot of each key's partition, with capacity for as many more. New partitions get the next free
     /// slots.
     fn assign_slots(&mut self, keys: KeyRange<'_>) -> Option<Vec<u16>> {
-        let mut numbers = Vec::with_capacity(2 * keys.len());
+        let mut slots = Vec::with_capacity(2 * keys.len());
         let partition_by = usize::from(self.group.entity.partition_by);
         let is_by_all = partition_by >= self.key_types.len();
         for key in keys.iter() {
             let prefix = if is_by_all { key } else { key_prefix(&self.key_types, key, partition_by).ok()? };
             let place = self.set.place_of(partition_hash(prefix))?;
-            if self.numbers[place] == ABSENT {
-                self.numbers[place] = self.partitions.len() as u16;
+            if self.slots[place] == ABSENT {
+                self.slots[place] = self.partitions.len() as u16;
                 let id = self.set.partitions[place].id;
                 self.partitions.push(CachedPartition {
                     id,
@@ -127,9 +127,9 @@ impl CachedGroup<'_> {
                     sub_request: 0,
                 });
             }
-            numbers.push(self.numbers[place]);
+            slots.push(self.slots[place]);
         }
-        Some(numbers)
+        Some(slots)
     }
 
     /// Updates the cached readers of these partitions with newly applied entries and the current time. Returns `None`
@@ -153,17 +153,17 @@ impl CachedGroup<'_> {
     }
 
     /// Appends the distinct slots. It is branch-free, because the branch would be unpredictable.
-    fn append_distinct(&mut self, numbers: &mut Vec<u16>) {
-        let (keys, mut count) = (numbers.len(), 0);
-        numbers.resize(2 * keys, 0);
-        let (of_keys, distinct) = numbers.split_at_mut(keys);
+    fn append_distinct(&mut self, slots: &mut Vec<u16>) {
+        let (keys, mut count) = (slots.len(), 0);
+        slots.resize(2 * keys, 0);
+        let (of_keys, distinct) = slots.split_at_mut(keys);
         self.sections += 1;
         for number in of_keys {
             distinct[count] = *number;
             let before = std::mem::replace(&mut self.partitions[usize::from(*number)].sub_request, self.sections);
             count += usize::from(before != self.sections);
         }
-        numbers.truncate(keys + count);
+        slots.truncate(keys + count);
     }
 }
 
@@ -204,17 +204,17 @@ impl Reads {
         let find = |sub_request| {
             let (projection, keys) = keys_of(request, sub_request);
             let at = cache.open(projection.group)?;
-            let Some(numbers) = self.load_partitions(cache, at, keys, bound.received) else {
+            let Some(slots) = self.load_partitions(cache, at, keys, bound.received) else {
                 cache.groups.remove(at);
                 return None;
             };
-            Routing::of(&cache.groups[at], numbers, keys.len(), bound.received)
+            Routing::of(&cache.groups[at], slots, keys.len(), bound.received)
                 .filter(|found| !bound.exceeds_bound(found.reached))
         };
         request.sections.iter().map(find).collect()
     }
 
-    /// Caches the readers for these keys, and returns [`Routing::numbers`]. If it returns `None`, the caller must
+    /// Caches the readers for these keys, and returns [`Routing::slots`]. If it returns `None`, the caller must
     /// discard the feature group's cache.
     fn load_partitions(
         &self,
@@ -225,11 +225,11 @@ impl Reads {
     ) -> Option<Vec<u16>> {
         let cached = &mut cache.groups[at];
         let known = cached.partitions.len();
-        let mut numbers = cached.assign_slots(keys)?;
-        cached.append_distinct(&mut numbers);
-        cached.renew(&numbers[keys.len()..], now, |served| self.time_of(&served.hosted, now))?;
+        let mut slots = cached.assign_slots(keys)?;
+        cached.append_distinct(&mut slots);
+        cached.renew(&slots[keys.len()..], now, |served| self.time_of(&served.hosted, now))?;
         if cached.partitions.len() == known {
-            return Some(numbers);
+            return Some(slots);
         }
         let mut new = Vec::with_capacity(cached.partitions.len() - known);
         for partition in &mut cached.partitions[known..] {
@@ -248,7 +248,7 @@ impl Reads {
         if cache.state.catalog.generations(id).is_some() && !new.iter().all(|one| one.reader.has_group(id)) {
             return None;
         }
-        cached.readers.add(cache.guards, &new).map(|()| numbers)
+        cached.readers.add(cache.guards, &new).map(|()| slots)
     }
 
     /// Serves a read of multi-partition sub-requests, or returns `None` to decline it.
@@ -283,7 +283,7 @@ impl Reads {
         let read = |(sub_request, found): (&SubRequest, Routing)| {
             let (projection, keys) = keys_of(request, sub_request);
             let cached = &cache.groups[cache.position(projection.group).ok()?];
-            let (of_keys, touched) = found.numbers.split_at(keys.len());
+            let (of_keys, touched) = found.slots.split_at(keys.len());
             let head = match cached.readers.has_group() {
                 true => cached.readers.read(projection, (keys, of_keys), touched, &mut response)?,
                 false => self.read_unwritten_group(cache.state, cached, (projection, keys), &mut response)?,
@@ -321,10 +321,10 @@ impl Reads {
 }
 
 impl Routing {
-    fn of(cached: &CachedGroup<'_>, numbers: Vec<u16>, keys: usize, now: BootTime) -> Option<Self> {
-        let mut reaches = Vec::with_capacity(numbers.len() - keys);
+    fn of(cached: &CachedGroup<'_>, slots: Vec<u16>, keys: usize, now: BootTime) -> Option<Self> {
+        let mut reaches = Vec::with_capacity(slots.len() - keys);
         let (mut applied, mut reached, mut is_behind) = (LogIndex(u64::MAX), Some(now), false);
-        for partition in numbers[keys..].iter().map(|number| &cached.partitions[usize::from(*number)]) {
+        for partition in slots[keys..].iter().map(|number| &cached.partitions[usize::from(*number)]) {
             reaches.push(ReplicaProgress::new(
                 partition.id,
                 partition.applied,
@@ -333,6 +333,6 @@ impl Routing {
             (applied, reached) = (applied.min(partition.applied), reached.min(partition.reached));
             is_behind |= partition.is_behind;
         }
-        Some(Self { numbers, reaches, applied, reached, is_behind, age: reached.map(|reached| now.since(reached)) })
+        Some(Self { slots, reaches, applied, reached, is_behind, age: reached.map(|reached| now.since(reached)) })
     }
 }

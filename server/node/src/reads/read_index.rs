@@ -28,8 +28,8 @@ pub(crate) const ROUND_TIMEOUT: Duration = Duration::from_millis(300);
 /// admitted by the transport.
 const WAITING_MAX: usize = 4_096;
 
-/// The number of possible keys: three confirmation methods and two values of `last_failed` per node. It only sizes a
-/// gauge.
+/// The number of possible round keys: three confirmation methods and two values of `last_failed` per node. It only
+/// sizes a gauge.
 const QUEUES_MAX: usize = 6 * NODES_MAX;
 
 /// Partitions with the same key share a round.
@@ -37,8 +37,8 @@ const QUEUES_MAX: usize = 6 * NODES_MAX;
 pub(crate) struct RoundKey {
     leader: NodeId,
     by: ConfirmBy,
-    /// Partitions whose last round failed are kept separate, because the leader waits for each quorum and would delay
-    /// the others.
+    /// Partitions whose last round failed are kept separate, because the leader waits for the quorum of every partition
+    /// in a round, so they would delay the healthy ones.
     last_failed: bool,
 }
 
@@ -152,7 +152,6 @@ impl Reads {
         confirmed
     }
 
-    /// Requests the indexes from the leader.
     async fn fetch_indexes(&self, key: RoundKey, wanted: BTreeSet<PartitionId>) -> Confirmed {
         let request = ReadIndexRequest { by: key.by, partitions: wanted.into_iter().collect() };
         let committed = self.replicas.request_read_indexes(key.leader, &request, ROUND_TIMEOUT).await;

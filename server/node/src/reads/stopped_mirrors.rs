@@ -1,5 +1,5 @@
-//! The mirrors that have stopped at a memory limit. The metadata leader lists them in its periodic survey, so that every
-//! node can report their real staleness to readers.
+//! The mirrors (copies of another cluster's feature groups) that have stopped at a memory limit. The metadata leader
+//! lists them in its periodic survey, so that every node can report their real staleness to readers.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
@@ -37,6 +37,7 @@ fn bit(group: FeatureGroupId) -> u64 {
 }
 
 impl StoppedList {
+    /// `None` if the mirror has not stopped. The inner value is its time in `mirrors`.
     pub(crate) fn find(&self, group: FeatureGroupId) -> Option<Option<i64>> {
         self.mirrors.iter().find(|(id, _)| *id == group).map(|(_, complete_us)| *complete_us)
     }

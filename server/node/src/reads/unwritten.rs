@@ -1,4 +1,4 @@
-//! Reads of a feature group that a partition has no schema for, because it gets the schema only with the first write.
+//! Reads of a feature group that a partition has no schema for: its first schema is logged with its first write.
 //!
 //! All keys are then missing, as of the replica's applied index. To build an ordinary response, the read goes to an
 //! empty in-memory partition that has the schema.

@@ -1,4 +1,5 @@
-//! Lets a replica serve once it has caught up after its start, and confirms read indexes for the replicas of others.
+//! Lets a replica serve once it has applied its *barrier*: a read index that it requests from the leader after it
+//! starts. Also confirms the read indexes that other nodes request.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,7 +37,6 @@ pub(crate) struct StartupCatchUp {
 }
 
 impl StartupCatchUp {
-    /// Starts the period.
     pub(crate) fn of(table: &ReplicaTable) -> Self {
         Self { until: Some(table.ctx.now().plus(HYDRATION_DELAY_MAX)) }
     }
@@ -49,7 +49,7 @@ impl StartupCatchUp {
 }
 
 /// Lets started replicas serve once they have applied a read index from their leader, with one request per leader node.
-/// Hydration begins when all are serving.
+/// Hydration, which loads rows from snapshot files into memory, begins when `StartupCatchUp` is over.
 pub(crate) async fn catch_up(replicas: Arc<Replicas>) {
     let (mut startup, mut hydrates) = (StartupCatchUp::of(&replicas.table), false);
     loop {
@@ -108,7 +108,7 @@ impl Replicas {
         }
     }
 
-    /// Asks `leader`, which may be this node, for the read index of each partition. Returns none if the call fails.
+    /// Asks `leader`, which may be this node, for the read index of each partition. Empty if the call fails.
     pub(crate) async fn request_read_indexes(
         &self,
         leader: NodeId,
@@ -136,7 +136,7 @@ impl Replicas {
             .collect();
         let by = request.by;
         let calls = wanted.into_iter().map(|(partition, hosted)| async move {
-            // Log the time first, so that a replica that has applied the index has it.
+            // Log the time first, so that a replica that has applied the read index also has a recent time.
             self.clock.stamp_if_due(&hosted, timeout / 2).await;
             Some((partition, hosted.replica.confirm_leadership(by, deadline.since(self.ctx.now())).await.ok()?))
         });

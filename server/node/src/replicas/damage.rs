@@ -20,7 +20,7 @@ const FILE_BYTES_MAX: usize = 4_096;
 /// Why replicas must not start.
 #[derive(Debug, Default)]
 pub(crate) struct Damage {
-    /// By group.
+    /// The reason for each Raft group that the damage is attributed to.
     pub groups: BTreeMap<PartitionId, String>,
     /// The reason for every group that is missing from the log.
     pub unknown: Option<String>,

@@ -1,4 +1,5 @@
-//! Keeps nodes that a recovery has given up from serving, although together they may hold a quorum of the old voters.
+//! Each `stoa recover` raises the cluster's recovery *epoch*. A node that the recovery has left out is *fenced*: it
+//! must not serve again, although such nodes together may hold a quorum of the old voters.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::context::LOOP_INTERVAL;
 /// How long nodes that start together wait for the others. It is finite because two zones must be able to start while the
 /// third is down.
 const STARTUP_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
-/// One request of that check.
+/// The timeout of one request for the epoch of a peer.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Replicas {
@@ -31,7 +32,8 @@ impl Replicas {
         header.map_version.epoch() > epochs.own() || epochs.node_ahead().is_some()
     }
 
-    /// Rejects requests to an outdated node, and from one. A request is never trusted to fence a node.
+    /// Rejects requests to an outdated node, and from one. A higher epoch in a request only makes this node fetch the
+    /// metadata: a request is never trusted to fence it.
     pub(crate) fn check_epoch(
         &self,
         from: &PeerIdentity,
@@ -70,6 +72,7 @@ impl Replicas {
         self.epoch_checked.store(true, Ordering::Release);
     }
 
+    /// Retries until `node` responds. Returns whether it has finished its own check.
     async fn wait_for_epoch(&self, node: NodeId) -> bool {
         loop {
             match self.ctx.call(node, Channel::Liveness, Kind::Epoch, &Empty, ATTEMPT_TIMEOUT).await {

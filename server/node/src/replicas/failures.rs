@@ -21,7 +21,6 @@ const SYNC_WAIT_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct Failure {
     /// The replica, or `None` if the group's log is damaged, which affects any replica.
     replica: Option<ReplicaId>,
-    /// The error message.
     pub why: String,
     /// When to try again, or `None` if the failure is not transient.
     retry: Option<BootTime>,
@@ -86,8 +85,8 @@ impl ReplicaTable {
         lock(&self.failures).remove(&partition);
     }
 
-    /// Returns the reason if log damage prevents a group from starting. If its previous replica has been `erased`,
-    /// unattributed damage does not affect it.
+    /// Returns the reason if log damage prevents a group from starting. Unattributed damage does not count if the group
+    /// is in the recovered log, or its previous replica has been `erased`.
     pub(crate) fn damaged(&self, partition: PartitionId, erased: bool) -> Option<String> {
         if let Some(failure) = self.failure(partition).filter(|failure| failure.replica.is_none()) {
             return Some(failure.why);

@@ -42,7 +42,7 @@ pub(crate) struct Freshness {
     pub confirmed_at: AtomicU64,
     /// When the replica was last read, to within an eighth of [`RECENT_READ`].
     read: AtomicU64,
-    /// Whether the last request failed.
+    /// Whether the last read index request failed.
     check_failed: AtomicBool,
     /// Tracks the length of `awaited`.
     gauge: Gauge,

@@ -23,11 +23,8 @@ pub(crate) struct Barrier {
 
 /// One partition's replica on this node.
 pub(crate) struct HostedReplica {
-    /// The replica.
     pub replica: Arc<Replica>,
-    /// The rows.
     pub view: PartitionView,
-    /// What it has to reach before it serves.
     pub(crate) barrier: Mutex<Barrier>,
     /// When it last heard from a leader, or else when it started, in boot time.
     pub(crate) leader_seen_at: AtomicU64,
@@ -35,7 +32,7 @@ pub(crate) struct HostedReplica {
     pub(crate) freshness: Freshness,
     /// Whether it started as the target of a split or merge. It can then be caught up without having its rows yet.
     pub(crate) is_repartition_target: bool,
-    /// The incarnation of its partition set when it started.
+    /// The incarnation of its partition set when it started. A quorum recovery raises that number.
     pub(crate) incarnation: u32,
     /// Whether the last health check found it lagging or without a quorum.
     pub(crate) behind: AtomicBool,
@@ -61,7 +58,7 @@ impl HostedReplica {
         }
     }
 
-    /// False while it is a target that has not received all rows from its sources.
+    /// False while it is the target of a split or merge, and has not received all rows from the sources.
     #[inline]
     pub(crate) fn is_open(&self, reader: &PartitionReader) -> bool {
         !self.is_repartition_target || reader.opened().is_some()

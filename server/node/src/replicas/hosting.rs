@@ -64,7 +64,7 @@ const CONCURRENT_FIRST_STARTS: usize = 32;
 pub(crate) struct LoopState {
     /// Replicas whose group may be uninitialized, each with the time when the preferred leader is overdue.
     unformed: BTreeMap<PartitionId, BootTime>,
-    /// Those of them that have voted, each with the time when the first entry is overdue.
+    /// The replicas in `unformed` that have voted, each with the time when the first entry is overdue.
     voted: BTreeMap<PartitionId, BootTime>,
     /// Replicas that must stop, and since when they have waited for another leader.
     leaving: BTreeMap<PartitionId, BootTime>,
@@ -93,7 +93,7 @@ impl LoopState {
         orders.clone()
     }
 
-    /// Records that an assigned replica has started, as one of `of` in this scan.
+    /// Records that an assigned replica has started, together with others in this scan: `of` replicas in all.
     fn record_start(&mut self, partition: &PartitionInfo, replica: ReplicaId, of: usize, now: BootTime) {
         self.stopped.remove(&partition.id);
         // Only the initial replicas initialize a group. If one has been replaced, the group already exists, and
@@ -137,7 +137,7 @@ pub(crate) async fn host_placed(replicas: &Arc<Replicas>, loop_state: &mut LoopS
         && known.incarnation != replicas.ctx.info.incarnation
         && !planted!(ReuseNodeId)
     {
-        // Its old data has been discarded. The node joins again, and its replicas are then rebuilt.
+        // This node's old data has been discarded. The node joins again, and its replicas are then rebuilt.
         if known.incarnation == NO_INCARNATION {
             return;
         }

@@ -70,7 +70,7 @@ impl ReplicaTable {
         if is_logged() { Ok(()) } else { Err(ErrorBody::new(ErrorCode::SchemaNotReady, why)) }
     }
 
-    /// Returns whether a transfer to another voter has started.
+    /// Returns whether a leadership transfer has started. `attempt` selects the voter that is tried first.
     pub(crate) async fn transfer_to_any(&self, replica: &Replica, attempt: usize) -> bool {
         let others = replica.successors(self.ctx.info.id);
         for turn in attempt..attempt + others.len() {
@@ -104,7 +104,7 @@ impl ReplicaTable {
     }
 }
 
-/// The schema version of a generation in a partition, or 0.
+/// The schema version that a partition has logged for a feature group ID, or 0 if it has none.
 pub(crate) fn logged_schema(hosted: &HostedReplica, id: FeatureGroupId) -> u32 {
     let known = hosted.view.definitions();
     known.binary_search_by_key(&id, |group| group.id).map_or(0, |at| known[at].schema_version)

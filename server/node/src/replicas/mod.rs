@@ -58,7 +58,6 @@ impl Replicas {
         })
     }
 
-    /// Starts the background loops.
     pub(crate) fn start(self: &Arc<Self>) {
         self.ctx.spawn_critical("host partitions", hosting::host_partitions(self.clone()));
         self.ctx.spawn_critical("propagate schemas", schemas::propagate_schemas(self.clone()));

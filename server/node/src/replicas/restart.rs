@@ -11,7 +11,7 @@ use stoa_raft::metadata::ClusterMetadata;
 use super::Replicas;
 use crate::context::lock;
 
-/// The membership that a replica must adopt if its group continues from it.
+/// The membership that a replica must adopt, if a recovery has chosen it as a seed from which its Raft group restarts.
 pub(crate) fn forced_membership(
     state: &ClusterMetadata,
     partition: PartitionId,
@@ -19,7 +19,7 @@ pub(crate) fn forced_membership(
 ) -> Option<ForcedMembership> {
     let (recoveries, map) = (state.recoveries(), &state.map);
     if partition == METADATA_PARTITION {
-        // With any later version, the group is already running and its leader sends a snapshot.
+        // With any later metadata version, the group is already running and its leader sends a snapshot.
         let seeds = recoveries.metadata_seed == Some(map.version) && map.root.iter().any(|voter| voter.id == id);
         return seeds.then(|| ForcedMembership {
             epoch: map.version.epoch(),
@@ -53,7 +53,8 @@ impl Replicas {
         join_all(stops).await.into_iter().flatten().collect()
     }
 
-    /// Lets restarted replicas serve local reads again without waiting for a quorum, which needs a full copy first.
+    /// Lets restarted replicas serve local reads again at their old applied index. A quorum would take long, because
+    /// another voter first needs a full copy.
     pub(crate) fn resume_reads(&self, served: Vec<(PartitionId, ReplicaId, LogIndex)>) {
         for (partition, id, applied) in served {
             if let Some(hosted) = self.table.hosted(partition).filter(|hosted| hosted.replica.id() == id) {

@@ -10,9 +10,9 @@
 //! 3. If it is higher, the node marks the directory as outdated and stops with [`NodeError::OldDisk`]. The mark is
 //!    needed because each start advances the log, so a later check might pass.
 //!
-//! The check adds no dependency, because a replica needs another member of its group anyway. Peers respond before their
-//! own check has passed, and without the metadata group, so a cluster recovers by itself after all nodes lose power. A
-//! node that has acknowledged nothing since the copy was taken has lost nothing, and passes.
+//! Waiting for a peer costs no availability, because a replica needs another member of its group anyway. Peers respond
+//! before their own check has passed, and without the metadata group, so a cluster recovers by itself after all nodes
+//! lose power. A node that has acknowledged nothing since the copy was taken has lost nothing, and passes.
 //!
 //! The check misses acknowledgements from the last [`REPORT_INTERVAL`] before a crash if their recipient has also
 //! crashed, and from another [`SAVE_INTERVAL`] if all peers have restarted. It misses everything if all responding
@@ -38,7 +38,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the positions of peers are saved, if they have changed.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum pause after saving, as a multiple of the time that it took.
-const WRITE_SHARE: u32 = 10;
+const SAVE_PAUSE_FACTOR: u32 = 10;
 /// The timeout of a report. A silent peer delays the next round by this long.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The data directories that are remembered per node: the registered one, and a possible replacement.
@@ -53,7 +53,7 @@ const OUTDATED_FILE_BYTES_MAX: usize = 4 << 10;
 /// Fits all nodes, with two directories each.
 const FILE_BYTES_MAX: usize = 64 + NODES_MAX * (12 + DIRECTORIES_MAX * 24);
 
-/// A peer's data directory, and its highest reported log position.
+/// The ID of a peer's data directory, and its highest reported log position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct PeerPosition {
     incarnation: u64,
@@ -83,7 +83,7 @@ pub(crate) struct RollbackCheck {
 struct Gauges {
     nodes: Gauge,
     directories: Gauge,
-    unknown: Gauge,
+    unchecked: Gauge,
 }
 
 #[derive(Debug, Default)]
@@ -96,7 +96,7 @@ struct State {
     /// The error, if a peer has detected a rollback of this data directory.
     outdated_reason: Option<String>,
     /// Peers that have sent Raft messages before the check with them has passed.
-    unknown: BTreeSet<NodeId>,
+    unchecked: BTreeSet<NodeId>,
 }
 
 impl RollbackCheck {
@@ -118,7 +118,7 @@ impl RollbackCheck {
             nodes: bounds.node_gauge("witness: nodes that are remembered", NODES_MAX as u64),
             directories: bounds
                 .gauge("witness: data directories of a node that are remembered", DIRECTORIES_MAX as u64),
-            unknown: bounds.node_gauge("witness: nodes to be asked to vouch", NODES_MAX as u64),
+            unchecked: bounds.node_gauge("witness: nodes to be asked to vouch", NODES_MAX as u64),
         };
         gauges.nodes.observe_len(seen.len());
         Self { inner: Mutex::new(State { seen, ..State::default() }), gauges }
@@ -166,9 +166,9 @@ impl RollbackCheck {
     /// Schedules a check with a peer that has sent a Raft message.
     fn request_check(&self, node: NodeId) {
         let mut inner = lock(&self.inner);
-        if inner.unknown.len() < NODES_MAX {
-            inner.unknown.insert(node);
-            self.gauges.unknown.observe_len(inner.unknown.len());
+        if inner.unchecked.len() < NODES_MAX {
+            inner.unchecked.insert(node);
+            self.gauges.unchecked.observe_len(inner.unchecked.len());
         }
     }
 }
@@ -209,7 +209,7 @@ impl Replicas {
     fn checking_peers(&self) -> BTreeSet<NodeId> {
         let me = self.ctx.info.id;
         let state = self.ctx.state();
-        let mut nodes = std::mem::take(&mut lock(&self.rollback_check.inner).unknown);
+        let mut nodes = std::mem::take(&mut lock(&self.rollback_check.inner).unchecked);
         for partition in state.map.sets.iter().flat_map(|set| &set.partitions) {
             let incoming = state.move_of(partition.id).map(|moved| moved.to);
             let placed = partition.replicas.iter().chain(&incoming).map(|replica| replica.node);
@@ -304,7 +304,7 @@ impl Replicas {
 
 /// Reports this node's log position to its peers, right after the start and whenever it advances.
 pub(crate) async fn report_positions(replicas: Arc<Replicas>) {
-    // Raft exchanges no messages until the rollback check has passed, so this holds it back too.
+    // Raft exchanges no messages until the rollback check has passed, so this wait delays Raft too.
     replicas.check_for_missed_recovery().await;
     loop {
         let all_passed = replicas.report_to_peers().await;
@@ -312,14 +312,13 @@ pub(crate) async fn report_positions(replicas: Arc<Replicas>) {
     }
 }
 
-/// Saves the positions of peers periodically.
 pub(crate) async fn save_positions(replicas: Arc<Replicas>) {
     loop {
         let began = replicas.ctx.now();
         replicas.write_positions().await;
         let took = replicas.ctx.now().since(began);
         // On a slow disk, the log has priority.
-        stoa_env::sleep(SAVE_INTERVAL.max(took * WRITE_SHARE)).await;
+        stoa_env::sleep(SAVE_INTERVAL.max(took * SAVE_PAUSE_FACTOR)).await;
     }
 }
 

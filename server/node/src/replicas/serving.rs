@@ -1,4 +1,4 @@
-//! A snapshot of the serving replicas, so that a read takes one lock however many partitions it spans. It can be one
+//! A cached list of the serving replicas, so that a read takes one lock however many partitions it spans. It can be one
 //! heartbeat out of date, so each entry is validated on use, and a read that finds none falls back to the replica
 //! table.
 
@@ -14,7 +14,7 @@ use crate::context::lock;
 #[derive(Default)]
 pub(crate) struct Serving {
     table: RwLock<Table>,
-    /// Earlier snapshots that reads still hold for one cache window. They are dropped here, so that a read never has to
+    /// Earlier lists that reads still hold for one cache window. They are dropped here, so that a read never has to
     /// free the rows of a removed replica.
     replaced: Mutex<Vec<Table>>,
 }
@@ -35,7 +35,7 @@ impl Serving {
         Table(self.table.read().unwrap_or_else(PoisonError::into_inner).0.clone())
     }
 
-    /// Updates the snapshot. `all` must be sorted by partition ID.
+    /// Updates the list. `all` must be sorted by partition ID.
     pub fn renew(&self, all: &[Arc<HostedReplica>]) {
         let serving = all.iter().filter(|hosted| hosted.replica.is_caught_up() && !hosted.replica.is_halted());
         let (old, mut replaced) = (self.table(), lock(&self.replaced));

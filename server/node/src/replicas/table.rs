@@ -30,7 +30,7 @@ pub(crate) struct ReplicaTable {
     pub(crate) rejection: Mutex<Option<String>>,
     /// Why replicas that are missing from the write-ahead log must not start, if it is damaged.
     pub(super) unattributed_damage: Option<String>,
-    /// The log's syncs and size when a write began to wait for it, and when that was.
+    /// The log's sync count and size, and since when writes have waited with both unchanged. It detects a stalled disk.
     pub(super) log_wait: Mutex<Option<([u64; 2], BootTime)>>,
 }
 
@@ -64,20 +64,18 @@ impl ReplicaTable {
         table
     }
 
-    /// This node's replica of a partition.
     pub(crate) fn hosted(&self, partition: PartitionId) -> Option<Arc<HostedReplica>> {
         self.partitions.read().unwrap_or_else(|e| e.into_inner()).get(&partition).cloned()
     }
 
-    /// All replicas of partitions on this node.
     pub(crate) fn all_hosted(&self) -> Vec<Arc<HostedReplica>> {
         self.partitions.read().unwrap_or_else(|e| e.into_inner()).values().cloned().collect()
     }
 
     /// The replicas that match a predicate. It runs under the table's lock, so it must not use the table.
-    pub(crate) fn hosted_where(&self, holds: impl Fn(&HostedReplica) -> bool) -> Vec<Arc<HostedReplica>> {
+    pub(crate) fn hosted_where(&self, predicate: impl Fn(&HostedReplica) -> bool) -> Vec<Arc<HostedReplica>> {
         let all = self.partitions.read().unwrap_or_else(|e| e.into_inner());
-        all.values().filter(|hosted| holds(hosted)).cloned().collect()
+        all.values().filter(|hosted| predicate(hosted)).cloned().collect()
     }
 
     /// The replicas that consider themselves leaders.

@@ -51,7 +51,8 @@ impl Writes {
     }
 
     /// Validates a batch, proposes it, and waits until it is durable on a quorum and applied here. `seen_version` is
-    /// the newest catalog version that the caller has seen, and `project` is the one that it names.
+    /// the newest catalog version that the caller has seen, and `project` is the project that the caller names, which
+    /// may carry a `WriteMark` or a mirror epoch.
     pub(crate) async fn write(
         &self,
         request: WriteRequest<impl Into<Bytes>>,
@@ -100,7 +101,7 @@ impl Writes {
         let stamp = self.clock.first_stamp(&hosted, timeout).await;
         self.check_rows(&hosted, &batch, group, stamp, epoch)?;
 
-        // 3. Admit the rows. A replaced partition applies none, so it needs no admission.
+        // 3. Admit the rows. A partition that was split or merged applies none, so it needs no admission.
         if !is_retired {
             self.check_range(request.partition, &batch, group)?;
             if epoch.is_none()
@@ -183,7 +184,8 @@ impl Writes {
         }
     }
 
-    /// Checks that the feature group accepts writes, and that the caller may write it.
+    /// Checks that the feature group accepts writes, and that the caller may write it. `epoch` is the fencing token of
+    /// a mirror's writer, and `None` for other writers.
     async fn check_group(
         &self,
         group: &FeatureGroup,
@@ -193,7 +195,7 @@ impl Writes {
         seen_version: MapVersion,
         timeout: Duration,
     ) -> Result<(), ErrorBody> {
-        // The partition's log can bring a drop before this node's catalog does.
+        // The partition's log can show that the feature group was dropped before this node's catalog does.
         if group.has_ended() {
             return Err(dropped(group.id));
         }
@@ -246,9 +248,9 @@ impl Writes {
         }
     }
 
-    /// Delays a write while its partition is sealed and may still reopen. Returns whether the partition has been
-    /// replaced. A batch of a session is then still proposed, because the log knows whether it was applied before the
-    /// seal.
+    /// Delays a write while its partition is sealed and may still reopen. Returns whether a split or merge has retired
+    /// the partition. A batch of a session is then still proposed, because the log knows whether it was applied before
+    /// the seal.
     async fn check_seal(
         &self,
         hosted: &HostedReplica,
@@ -380,8 +382,8 @@ impl Writes {
     }
 }
 
-/// The command for a batch, without its erased rows. If those rows differ from what the client sent, `sent` holds the
-/// original batch afterwards.
+/// The command for a batch, without its erased rows. If the remaining rows differ from what the client sent, `sent`
+/// holds the original batch afterwards.
 fn write_command(
     stamp_us: i64,
     step: Option<SessionSequence>,

@@ -17,8 +17,8 @@ use crate::context::lock;
 
 /// How long a failure is reported.
 const KEPT: Duration = Duration::from_secs(15 * 60);
-/// The counts are reset after this time. For a check with a `mostly` threshold, the reset also waits until there are
-/// enough rows to allow [`WINDOW_FAILURES_MIN`] failures.
+/// The counts are reset after this time. For a check that only a share of the rows must pass (`mostly`), the reset also
+/// waits until there are enough rows to allow [`WINDOW_FAILURES_MIN`] failures.
 const WINDOW: Duration = Duration::from_secs(60);
 const WINDOW_FAILURES_MIN: f64 = 10.0;
 

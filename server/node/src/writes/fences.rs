@@ -1,4 +1,4 @@
-//! A *fence* is a barrier in a partition's log: after it, every write that was admitted earlier has been applied or
+//! A *fence* is an entry in a partition's log: after it, every write that was admitted earlier has been applied or
 //! rejected. Erasures, changes of generations and moves of a project to another cluster use fences to wait for the
 //! writes that were checked against older metadata.
 //!
@@ -42,6 +42,7 @@ impl Writes {
         stoa_env::timeout(timeout, hosted.filtered_writes.write()).await.map(drop).map_err(busy)
     }
 
+    /// For a cluster that takes over: returns an index after which no write to the feature group is acknowledged here.
     pub(crate) async fn fence_writes(
         &self,
         (who, request): (Principal, FenceRequest),
@@ -67,6 +68,7 @@ impl Writes {
         Ok(hosted.view.reader().applied())
     }
 
+    /// Logs a generation's schema and a fence. Returns the encoded `Fenced`.
     pub(crate) async fn fence_generation(
         &self,
         (who, (partition, id)): (Principal, (PartitionId, FeatureGroupId)),
@@ -87,7 +89,7 @@ impl Writes {
     }
 
     /// Checks that a feature group accepts rows in this cluster, and returns the schema version that was checked. A
-    /// [fence](super::fences) logs a higher version, so this first waits for the catalog to catch up with the
+    /// [fence](super::fences) logs a higher schema version, so this first waits for the catalog to catch up with the
     /// partition's log.
     pub(crate) async fn check_writable(
         &self,

@@ -56,7 +56,6 @@ impl Writes {
         })
     }
 
-    /// Starts the background loop.
     pub(crate) fn start(self: &Arc<Self>) {
         self.ctx.spawn_critical("watch followers", watch_followers(self.clone()));
     }

@@ -1,7 +1,7 @@
 //! Reports the progress of writer sessions, from which clients learn the outcome of their batches. A *session* numbers
 //! its batches in each partition, and each number is applied once.
 //!
-//! It also tells a load whether the rows of its earlier run may have been overwritten.
+//! This module also tells a load whether the rows of its earlier run may have been overwritten.
 
 use std::time::Duration;
 

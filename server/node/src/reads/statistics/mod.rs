@@ -1,5 +1,5 @@
 //! Statistics of a feature group or view on this node. A caller that can see a feature group gets its row count and
-//! freshness, one that may read a feature gets its share of nulls, and owners also get the readers.
+//! freshness, one that may read a feature gets its share of nulls, and owners also see who reads it.
 
 mod measures;
 mod row_count;
@@ -73,7 +73,8 @@ impl Reads {
         }
     }
 
-    /// Keys reveal who has a row, so the caller needs a role in the project and permission to read all features.
+    /// Samples keys of a feature group. Keys reveal who has a row, so the caller needs a role in the project and
+    /// permission to read all features.
     pub(crate) fn example_keys(
         &self,
         id: FeatureGroupId,

@@ -1,5 +1,5 @@
 //! Samples of feature values for statistics. They have the permissions and audit records of reads. Like change streams,
-//! they are charged to a separate copy of the quota, so that they never throttle a model's reads.
+//! they are charged to a separate copy of the quota, so that they never throttle ordinary reads.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,8 @@
 //! Registered change stream consumers, and the log entries that this node retains for them.
 //!
-//! The metadata lists the consumers, so every replica retains its log, whichever leads. Consumers acknowledge their
-//! positions to each node, which keeps them only in memory. A node that has missed an acknowledgement or has restarted
-//! retains more than necessary, but never less.
+//! The metadata lists the consumers (as `followers`), so every replica retains its log, whichever leads. Consumers
+//! acknowledge their positions to each node, which keeps them only in memory. A node that has missed an acknowledgement
+//! or has restarted retains more than necessary, but never less.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,7 +31,7 @@ use crate::replicas::HostedReplica;
 
 /// The limit on concurrent change stream requests. Most of them wait, and must not displace reads and writes.
 const REQUESTS_MAX: u64 = 1_024;
-/// All consumers together retain at most the log's size limit, and the node's memory limit, divided by this.
+/// All consumers together retain at most one of this many parts of the log's size limit, and of the memory limit.
 const RETAINED_SHARE: u64 = 8;
 
 /// This node's state for change stream consumers.
@@ -102,7 +102,6 @@ impl ChangeStreams {
         self.metadata.change_audited(&who, "follower", details, command, attempt).await
     }
 
-    /// The consumers of a feature group.
     pub(crate) fn list_consumers(&self, (who, group): (Principal, FeatureGroupId)) -> Result<Vec<u8>, ErrorBody> {
         let state = self.ctx.state();
         may_manage(&state, &who, group)?;
@@ -147,7 +146,7 @@ impl ChangeStreams {
         let (mut retention, mut preferred) = (Retention::new(), Retention::new());
         for consumer in &state.followers {
             let own = self.retention_for(&state, &marks, consumer);
-            // Loads wait for an archiver that keeps up, so a consumer that has stopped must not displace its entries.
+            // Loads wait for an archiver that keeps up, so a stopped consumer must not displace the archiver's entries.
             if is_archiver(&state, consumer) && retained_bytes(&own) < consumer.hold_bytes.min(bytes_max) / 4 * 3 {
                 merge(&mut preferred, own.clone());
             }

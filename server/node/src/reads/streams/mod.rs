@@ -90,7 +90,7 @@ impl ChangeStreams {
             let places = request.after.iter().zip(&start);
             let partitions = places.map(|(at, (_, start))| self.changes_of(&state, logged, *at, *start, &mut scan));
             let (response, cost) = self.ctx.background().measure(|| ChangesAnswer { partitions: partitions.collect() });
-            // Only a consumer with a backlog waits, so that one that keeps up gets its changes promptly.
+            // Only a consumer with a backlog waits for the CPU budget, so that one that keeps up is served promptly.
             match scan.is_exhausted() {
                 true => self.ctx.background().pay_cpu(cost).await,
                 false => self.ctx.background().charge_cpu(cost),
@@ -140,15 +140,15 @@ impl ChangeStreams {
         }
     }
 
-    /// Whether a replica keeps up with its group.
+    /// Whether a replica keeps up with its Raft group.
     fn is_fresh(&self, hosted: &HostedReplica) -> bool {
         let (now, replica) = (self.ctx.now(), &hosted.replica);
         let is_recent = |at| now.since(at) <= STALENESS_MAX;
         let reader = hosted.view.reader();
         let applied = reader.applied();
         if hosted.view.expires() || reader.retired().is_some() {
-            // A read index would make the leader log the time, so the group would never quiesce. A retired partition
-            // has no staleness bound.
+            // If rows expire, a read index makes the leader log the time, so the Raft group would never quiesce. A
+            // retired partition has no staleness bound. In both cases, contact with the Raft group decides instead.
             let follows = || hosted.leaderless_for(now) <= STALENESS_MAX && !self.ctx.env.wal.stats().full;
             let is_in_touch =
                 if replica.is_leader() { replica.quorum_acked().is_some_and(is_recent) } else { follows() };

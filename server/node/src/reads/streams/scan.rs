@@ -68,7 +68,7 @@ impl ChangeStreams {
         let ScanRequest { partition, at_least, .. } = request;
         let refusal = |code, why: &str| ErrorBody::new(code, format!("cannot scan partition {partition}: {why}"));
         let incarnation = state.map.set(group.set).map(|set| set.incarnation);
-        // Strip the timeline from the incarnation. An older client that resumes the cursor of a newer one sends it too.
+        // Strip the timeline from the incarnation. An older client sends one too if it resumes a newer one's scan.
         let asked = Some(stoa_protocol::timeline::TimelineId::NONE.label(request.incarnation));
         if incarnation > asked {
             return Err(refusal(ErrorCode::Conflict, "the cluster was recovered after the scan began; start it again"));

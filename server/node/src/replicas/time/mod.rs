@@ -28,7 +28,6 @@ impl ClusterTime {
         Arc::new(Self { ctx: table.ctx.clone(), access: access.clone(), table: table.clone(), time: Mutex::default() })
     }
 
-    /// Starts the background loop.
     pub(crate) fn start(self: &Arc<Self>) {
         self.ctx.spawn_critical("sample clocks", run(self.clone()));
     }

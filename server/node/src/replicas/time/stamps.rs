@@ -23,7 +23,8 @@ pub(crate) struct Stamp {
 }
 
 impl ClusterTime {
-    /// Cluster time. Until a peer has responded, partition time continues from the log instead.
+    /// The timestamp for a new command: cluster time. Until a peer's clock has been sampled, it is the partition's time
+    /// instead, but no later than this node's wall clock.
     pub(crate) fn stamp(&self, hosted: &HostedReplica) -> Stamp {
         let now = self.ctx.now();
         let (us, latest_us) = match self.cluster_clock() {

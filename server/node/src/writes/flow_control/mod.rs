@@ -27,10 +27,10 @@ use super::Writes;
 use crate::context::{BLOCKING_CHANNEL, lock};
 use crate::replicas::HostedReplica;
 
-/// A write keeps a third of its time for replication, and at least this much.
+/// Throttling leaves a write a third of its timeout for replication, and at least this much.
 const TIME_RESERVE_MIN: Duration = Duration::from_millis(200);
-/// The limit on the total size of throttled batches. Further batches are not delayed. Together with the proposed ones,
-/// they leave part of the node's request budget for reads.
+/// The limit on the total size of throttled batches. Further batches are not delayed. Throttled and proposed batches
+/// together thus leave part of the node's request budget for reads.
 const THROTTLED_BYTES_MAX: usize = 64 << 20;
 /// The interval between polls of the followers, and their timeout.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

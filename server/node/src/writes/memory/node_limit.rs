@@ -69,7 +69,7 @@ struct UsageEstimate {
 }
 
 impl UsageEstimate {
-    /// Records the size of the process, and that of its rows and logs. Returns the estimate.
+    /// Records the size of the process (`own`), and that of its rows and logs (`counted`). Returns the estimate.
     fn update(&mut self, own: u64, counted: u64) -> u64 {
         // If the process has grown by more than rows and logs, something else has grown.
         let grown = own.saturating_sub(self.own).saturating_sub(counted.saturating_sub(self.counted));

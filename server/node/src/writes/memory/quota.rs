@@ -1,5 +1,5 @@
-//! Enforces memory quotas at the leader, before a write is proposed. Replicas measure different sizes, so none of them
-//! may refuse a logged write.
+//! Enforces memory quotas at the leader, before a write is proposed. Replicas measure different sizes, so they would
+//! diverge if they checked quotas when they apply a write.
 //!
 //! In a *round*, a leader fetches each project's usage from the nodes of its partitions. It then admits only a fraction
 //! of what is free on a partition's fullest node before it measures again. Rounds are therefore rare far from the
@@ -222,7 +222,7 @@ impl MemoryAdmission {
         ledger.next_round = Some(now.plus(POLL).max(valid_until));
     }
 
-    /// The projects with a limit on this node and the given ones. `None` for a node that does not respond.
+    /// The usage of the projects that have a limit, on this node and on `nodes`. `None` for an unresponsive node.
     pub(crate) async fn fetch_usage(&self, nodes: BTreeSet<NodeId>) -> Vec<(NodeId, Option<Vec<ProjectMemory>>)> {
         let (mut request, mut calls, mut responses) = (Tagged::from(Empty), JoinSet::new(), Vec::new());
         request.fields.set(WANTS_USAGE, Some(&false));
