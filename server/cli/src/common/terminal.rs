@@ -1,6 +1,7 @@
 //! Prints results and warnings, and asks for confirmation.
 
 use std::io::IsTerminal;
+use std::path::Path;
 
 use anyhow::ensure;
 
@@ -22,6 +23,13 @@ pub(crate) fn write_line(out: &mut impl std::io::Write, text: &str) -> anyhow::R
         }
         _ => Ok(()),
     }
+}
+
+/// A path as one word of a POSIX shell command. Ordinary paths need no quotes and get none.
+pub(crate) fn shell_quote(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
+    if is_plain { text.into_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// Fails unless the user types a name in a terminal.
@@ -54,5 +62,15 @@ mod tests {
     fn a_closed_pipe_is_not_an_error_but_a_full_disk_is() {
         assert!(write_line(&mut FailingWriter(std::io::ErrorKind::BrokenPipe), "text").is_ok());
         assert!(write_line(&mut FailingWriter(std::io::ErrorKind::StorageFull), "text").is_err());
+    }
+
+    #[test]
+    fn a_shell_reads_a_quoted_path_as_one_unchanged_word() {
+        assert_eq!(shell_quote(Path::new("/tmp/stoa-dev_1.0")), "/tmp/stoa-dev_1.0");
+        for path in ["my data", "it's", "$HOME", "~", "a;b", "a\\b", "*", "données"] {
+            let command = format!("printf '[%s]' {}/certs", shell_quote(Path::new(path)));
+            let output = std::process::Command::new("sh").args(["-c", &command]).output().unwrap();
+            assert_eq!(String::from_utf8_lossy(&output.stdout), format!("[{path}/certs]"));
+        }
     }
 }

@@ -17,7 +17,7 @@ use stoa_runtime::config::{Config, HttpConfig};
 use stoa_runtime::dev::{DIR, DataDir, DataDirError, DevNode, Place};
 use stoa_runtime::local_cluster::disk_space_hint;
 
-use crate::common::terminal::print_line;
+use crate::common::terminal::{print_line, shell_quote};
 
 /// How long the cluster may take to start responding.
 const FORM_LIMIT: Duration = Duration::from_secs(60);
@@ -165,6 +165,7 @@ fn next_steps(place: &Place, url: Option<String>, is_new: bool) -> String {
     text.extend(url.map(|url| format!("The console is at {url} and the REST API at {url}/docs\n")));
     let other = if place.dir == Path::new(DIR) { String::new() } else { export_line(place) };
     if is_new {
+        let dir = shell_quote(&place.dir);
         text += &format!(
             "\nIn another terminal, in this directory:\n\n{other}  \
              stoa apply -f {dir}/example/shop.yaml\n  \
@@ -180,5 +181,5 @@ fn next_steps(place: &Place, url: Option<String>, is_new: bool) -> String {
 /// Commands only look for a cluster in the default directory, so any other needs environment variables.
 fn export_line(place: &Place) -> String {
     let seeds: Vec<String> = place.seeds().iter().map(ToString::to_string).collect();
-    format!("  export STOA_CERTS={} STOA_SEEDS={}\n", place.certs().display(), seeds.join(","))
+    format!("  export STOA_CERTS={} STOA_SEEDS={}\n", shell_quote(&place.certs()), seeds.join(","))
 }
