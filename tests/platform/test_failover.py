@@ -211,6 +211,31 @@ def test_a_reverted_home_is_fenced_and_accepted_again_by_a_join(federation: Fede
 
 
 @pytest.mark.full
+def test_a_home_that_was_reverted_to_before_its_takeover_gets_the_members_newer_rows(federation: Federation) -> None:
+    home, member = federation
+    home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, *table(SCORES))
+    member.reads(SCORES, {1: "not_found"})
+    home.must("federation", "promote", "shop", "--to", "ranking")
+    home.until_ok("federation", "status")
+    home.save_volumes()
+    member.kill()
+    home.must("federation", "promote", "shop", "--to", "home", "--force", "--yes")
+    home.write(SCORES, {1: 1})
+    member.launch()
+    follow(member, wait_for_fence(member), "--yes")
+    member.reads(SCORES, {1: 1})
+    home.revert_volumes()
+    status = until(lambda: home.run("federation", "status"), lambda result: "went back" in result.output)
+    assert "--to home" not in status.output
+    refused = member.join(home)
+    assert refused.code and "--to ranking --force" in refused.output, refused
+    home.must("federation", "promote", "shop", "--to", "ranking", "--force", "--yes")
+    assert member.join(home).code == 0
+    home.reads(SCORES, {1: 1})
+    home.until_ok("federation", "status")
+
+
+@pytest.mark.full
 def test_a_member_that_was_reverted_to_before_a_move_does_not_take_the_project(federation: Federation) -> None:
     home, member = federation
     home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, *table(SCORES))

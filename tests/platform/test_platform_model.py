@@ -53,6 +53,10 @@ REGRESSIONS = {
         "mirrors moves volumes",
         "force_promote:crm unmirror:crm revert_volumes:ranking",
     ),
+    "home_reverted_to_before_it_took_a_project_by_force": (
+        "mirrors moves volumes",
+        "write:shop/orders:low force_promote:shop revert_volumes:home",
+    ),
     "purge_after_a_forced_promotion_stalled_an_archiver": (
         "erasure history mirrors moves quality restore",
         "train:shop/carts promote:shop train:shop/carts promote:shop restore:shop/carts:0 train:shop/carts "

@@ -15,7 +15,7 @@ use stoa_protocol::{MapVersion, Reader, Wire};
 use tokio::sync::watch;
 
 use crate::erasures::{Missed, RecentErasures};
-use crate::failover::withhold_forgotten_moves;
+use crate::failover::{home_has_lost_move, withhold_forgotten_moves};
 use crate::schema_conflicts::{SchemaConflict, schema_conflicts};
 use crate::{Agent, Client, PAUSE};
 
@@ -154,10 +154,12 @@ impl<T: Transport> Agent<T> {
             }
             updated?;
             if ours.zip(share.catalog.federation()).is_some_and(|(ours, theirs)| ours.id == theirs.id)
-                && (share.revision < stored || home.has_skipped(stored))
+                && (share.revision < stored
+                    || home.has_skipped(stored)
+                    || home_has_lost_move(&before.catalog, &share.catalog))
             {
                 // A home that was rolled back skips ahead, but what it has is older.
-                let revision = share.revision.min(MapVersion(stored.0 - 1));
+                let revision = share.revision.min(MapVersion(stored.0.saturating_sub(1)));
                 self.control.federate(&FederationCommand::Diverge(revision)).await?;
             }
             self.exchange_terms(&home, &self.current_catalog().await?, &share.catalog).await?;

@@ -73,6 +73,9 @@ class GroupArchiver(threading.Thread):
                     self.stopping.wait(0.2)
             except CommitConflict as error:
                 log.debug("%s: %s; resuming from the table", self.group, error)
+                # Repeated conflicts can keep it from ever reaching its regular report.
+                if self._summary and time.monotonic() - self._reported > 2 * REPORT_EVERY_S:
+                    self._fail(error)
             except Exception as error:
                 if isinstance(error, NotFound) and self._is_superseded():
                     # The `Archiver` starts a thread for the new generation, unless it runs only once.
