@@ -3,6 +3,7 @@ package stoa.client;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.ArrayDeque;
+import java.util.ArrayList;
 import java.util.Deque;
 import java.util.List;
 import java.util.Set;
@@ -20,8 +21,17 @@ final class Delivery {
     interface Progress {
         void written(int rows);
 
-        void failed(FailedRows rows);
+        /** A node has rejected these rows, and later ones are still sent. */
+        void rejected(FailedRows rows);
     }
+
+    /**
+     * The end of a delivery whose later rows must not be sent, because they would pass these.
+     *
+     * @param failed the rest of the batch, in order
+     * @param unsent the error for the rows behind the batch
+     */
+    record Stop(List<FailedRows> failed, RuntimeException unsent) {}
 
     private static final Set<String> ROW_ERRORS =
             Set.of("BadKey", "BadValue", "BadRequest", "EventInFuture", "TooLarge");
@@ -37,6 +47,8 @@ final class Delivery {
     private final Deque<RowBatch> parts = new ArrayDeque<>();
 
     private long endNs;
+    /** Whether a request was split although other partitions had written their rows. */
+    private boolean isPartlyWritten;
 
     Delivery(Calls calls, Duration timeout, Progress progress) {
         this.calls = calls;
@@ -44,24 +56,22 @@ final class Delivery {
         timeoutNs = timeout.toNanos();
     }
 
-    /**
-     * Returns null if all rows were written or rejected one by one. Otherwise later rows must not be sent, because they
-     * would pass these, and the result is their error.
-     */
-    RuntimeException send(RowBatch batch) {
-        endNs = System.nanoTime() + timeoutNs;
+    /** Returns null if all rows were written or rejected one by one. */
+    Stop send(RowBatch batch) {
+        restartTimeout();
         parts.add(batch);
         while (!parts.isEmpty()) {
             RowBatch part = parts.pop();
             try {
                 calls.write(part.toWrite(), Duration.ofNanos(leftNs()));
                 progress.written(part.rows().size());
+                restartTimeout();
             } catch (RuntimeException error) {
                 if (!recover(part, error)) {
                     RuntimeException unsent = asUnsent(error);
-                    progress.failed(new FailedRows(part, error));
-                    parts.forEach(later -> progress.failed(new FailedRows(later, unsent)));
-                    return unsent;
+                    List<FailedRows> failed = new ArrayList<>(List.of(failed(part, error)));
+                    parts.forEach(later -> failed.add(failed(later, unsent)));
+                    return new Stop(failed, unsent);
                 }
             }
         }
@@ -70,14 +80,19 @@ final class Delivery {
 
     /** Returns false if the delivery must stop. */
     private boolean recover(RowBatch part, RuntimeException error) {
+        Problem problem = problemOf(error);
+        String code = problem == null ? "" : problem.code();
+        // Only events with IDs get this error, and those count once however often they are sent.
+        if (code.equals("Conflict") && problem.detail().contains(UNCHECKED_EVENT)) {
+            isPartlyWritten |= error instanceof OutcomeUnknownException;
+            isolate(part, error);
+            return true;
+        }
         // A request with an unknown outcome can still arrive, and replace later rows that have the same event time.
         if (!(error instanceof StoaException)) {
             return false;
         }
-        Problem problem = problemOf(error);
-        String code = problem == null ? "" : problem.code();
-        if (ROW_ERRORS.contains(code)
-                || (code.equals("Conflict") && problem.detail().contains(UNCHECKED_EVENT))) {
+        if (ROW_ERRORS.contains(code)) {
             isolate(part, error);
             return true;
         }
@@ -102,11 +117,21 @@ final class Delivery {
     private void isolate(RowBatch part, RuntimeException error) {
         int rows = part.rows().size();
         if (rows == 1) {
-            progress.failed(new FailedRows(part, error));
+            progress.rejected(failed(part, error));
         } else {
             parts.push(part.slice(rows / 2, rows));
             parts.push(part.slice(0, rows / 2));
         }
+        restartTimeout();
+    }
+
+    private FailedRows failed(RowBatch part, RuntimeException error) {
+        boolean isNowUnknown = isPartlyWritten && !(error instanceof OutcomeUnknownException);
+        return new FailedRows(part, isNowUnknown ? new OutcomeUnknownException(error, problemOf(error)) : error);
+    }
+
+    private void restartTimeout() {
+        endNs = System.nanoTime() + timeoutNs;
     }
 
     private long leftNs() {

@@ -136,13 +136,17 @@ final class RowBuffer {
         });
     }
 
-    /** Fails all rows behind the batch in flight, and returns their number. */
-    int failQueued(RuntimeException error) {
+    /**
+     * Fails the rest of the batch in flight and all rows behind it, and returns their number. It is one step, so that a
+     * caller cannot retry the first rows behind the others.
+     */
+    int stop(Delivery.Stop stop) {
         lock.lock();
         try {
-            int rows = 0;
+            failed.addAll(stop.failed());
+            int rows = stop.failed().stream().mapToInt(FailedRows::size).sum();
             while (!queue.isEmpty()) {
-                var unsent = new FailedRows(queue.take().batch(), error);
+                var unsent = new FailedRows(queue.take().batch(), stop.unsent());
                 failed.add(unsent);
                 rows += unsent.size();
             }

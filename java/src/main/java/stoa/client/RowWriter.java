@@ -111,7 +111,8 @@ public final class RowWriter implements AutoCloseable {
 
     /**
      * Adds failed rows and deletes of this feature group again, with their original event times. For aggregates without
-     * an event ID, leave out those that {@link FailedRows#mayBeWritten}, which could count twice.
+     * an event ID, leave out those that {@link FailedRows#mayBeWritten}, which could count twice. They go behind
+     * the rows that other threads have added since {@link #takeFailed}.
      */
     public void retry(List<FailedRows> failed) {
         List<RowQueue.Row> rows = new ArrayList<>();
@@ -217,29 +218,30 @@ public final class RowWriter implements AutoCloseable {
             }
 
             @Override
-            public void failed(FailedRows rows) {
+            public void rejected(FailedRows rows) {
                 buffer.fail(rows);
                 listeners.emit(listener -> listener.onRowsFailed(RowWriter.this, rows.size()));
             }
         };
         for (RowBatch batch = buffer.next(); batch != null; batch = buffer.next()) {
-            RuntimeException stop = deliver(batch, progress);
-            int unsent = stop == null ? 0 : buffer.failQueued(stop);
-            if (unsent > 0) {
-                listeners.emit(listener -> listener.onRowsFailed(this, unsent));
+            Delivery.Stop stop = deliver(batch, progress);
+            if (stop != null) {
+                int failed = buffer.stop(stop);
+                listeners.emit(listener -> listener.onRowsFailed(this, failed));
             }
             buffer.finish();
         }
         listeners.emit(listener -> listener.onWriterClosed(this));
     }
 
-    private RuntimeException deliver(RowBatch batch, Delivery.Progress progress) {
+    private Delivery.Stop deliver(RowBatch batch, Delivery.Progress progress) {
         try {
             return new Delivery(calls, options.timeout, progress).send(batch);
         } catch (Error error) {
             // Such as a full heap. If the thread ended, flushes would wait forever.
-            progress.failed(new FailedRows(batch, new OutcomeUnknownException(error, null)));
-            return new IllegalStateException("not sent, because earlier rows have failed", error);
+            return new Delivery.Stop(
+                    List.of(new FailedRows(batch, new OutcomeUnknownException(error, null))),
+                    new IllegalStateException("not sent, because earlier rows have failed", error));
         }
     }
 }

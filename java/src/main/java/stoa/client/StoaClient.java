@@ -156,13 +156,14 @@ public final class StoaClient implements AutoCloseable {
 
     /**
      * Closes the open {@link RowWriter}s, which waits for their rows, and then cancels the calls under way. Answers that
-     * were handed out stay valid until they are closed.
+     * were handed out stay valid until they are closed. It also waits on a thread that was interrupted before the call.
      *
      * @throws BufferedWriteException if such a writer has failed rows; the client is closed nevertheless
      */
     @Override
     public void close() {
         closing = true;
+        boolean wasInterrupted = Thread.interrupted();
         List<RuntimeException> errors = new ArrayList<>();
         for (RowWriter writer : writers) {
             try {
@@ -175,6 +176,9 @@ public final class StoaClient implements AutoCloseable {
         underWay.forEach(call -> call.abort(new CancellationException("the client was closed")));
         stop.clean();
         transport.join();
+        if (wasInterrupted) {
+            Thread.currentThread().interrupt();
+        }
         if (!errors.isEmpty()) {
             errors.stream().skip(1).forEach(errors.get(0)::addSuppressed);
             throw errors.get(0);

@@ -8,7 +8,9 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import com.fasterxml.jackson.databind.JsonNode;
 import java.io.IOException;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Random;
@@ -18,6 +20,8 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeoutException;
+import java.util.concurrent.locks.LockSupport;
+import java.util.function.BiConsumer;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -127,6 +131,75 @@ class RowWriterTest extends MockFixture {
                 .failed()
                 .get(0);
         assertEquals(List.of(2, true, 1L), List.of(failed.size(), failed.mayBeWritten(), node.count("POST")));
+    }
+
+    @Test
+    void anEventThatIsTooOldFailsAloneAlthoughOtherPartitionsHaveWritten() {
+        var tooOld = new Problem(409, "Conflict", 3011, "the event may be a duplicate", Duration.ZERO);
+        Set<Integer> written = new HashSet<>();
+        RowWriter writer = open(LAZY, (rows, deadline) -> {
+            if (rows.contains(2)) {
+                throw new OutcomeUnknownException(new IOException(tooOld.detail()), tooOld);
+            }
+            written.addAll(rows);
+        });
+        IntStream.range(0, 5).forEach(n -> writer.write(Map.of("n", n)));
+        var failed = assertThrows(BufferedWriteException.class, writer::close).failed();
+        assertEquals(
+                List.of(List.of(Map.of("n", 2))),
+                failed.stream().map(FailedRows::rows).toList());
+        assertEquals(Set.of(0, 1, 3, 4), written);
+    }
+
+    @Test
+    void eachRequestOfASplitBatchHasItsOwnTimeout() {
+        var bad = new Problem(422, "BadValue", 3003, "why", Duration.ZERO);
+        List<Integer> written = new ArrayList<>();
+        RowWriter writer = open(LAZY.timeout(Duration.ofMillis(500)), (rows, deadline) -> {
+            if (deadline.isNegative()) {
+                throw new StoaException.Unavailable(null, List.of());
+            }
+            LockSupport.parkNanos(100_000_000);
+            if (rows.stream().anyMatch(n -> n % 2 == 0)) {
+                throw new StoaException.Unavailable(bad, List.of());
+            }
+            written.addAll(rows);
+        });
+        IntStream.range(0, 4).forEach(n -> writer.write(Map.of("n", n)));
+        assertThrows(BufferedWriteException.class, writer::close);
+        assertEquals(List.of(1, 3), written);
+    }
+
+    @Test
+    void rowsThatAreRetriedAsSoonAsTheyFailStayInOrder() throws Exception {
+        var retried = new CompletableFuture<Void>();
+        builder.listener(new StoaListener() {
+            @Override
+            public void onRowsFailed(RowWriter writer, int rows) {
+                if (!retried.isDone()) {
+                    writer.retry(writer.takeFailed());
+                    retried.complete(null);
+                }
+            }
+        });
+        CompletableFuture<byte[]> response = holdNextWrite();
+        RowWriter writer = client().rowWriter(MockGroup.NAME, LAZY.linger(Duration.ZERO));
+        writer.write(row(1, 1));
+        until(() -> node.count("POST") == 1);
+        writer.write(row(1, 2));
+        response.complete(MockGroup.refusal(403, "Forbidden", false));
+        retried.get();
+        writer.close();
+        assertEquals(List.of(1, 2), group.values("n"));
+    }
+
+    @Test
+    void anInterruptedThreadThatClosesTheClientLosesNoRows() {
+        open(LAZY).write(row(1, 1));
+        Thread.currentThread().interrupt();
+        client.close();
+        assertTrue(Thread.interrupted());
+        assertEquals(List.of(1), group.values("n"));
     }
 
     @ParameterizedTest
@@ -279,6 +352,26 @@ class RowWriterTest extends MockFixture {
 
     private RowWriter open(BufferOptions options) {
         return client.rowWriter(MockGroup.NAME, options);
+    }
+
+    /** A writer of rows with the one column {@code n}. {@code node} gets the values and the deadline of each request. */
+    private static RowWriter open(BufferOptions options, BiConsumer<List<Integer>, Duration> node) {
+        var calls = new Delivery.Calls() {
+            @Override
+            public GroupDefinition describe(Duration deadline) {
+                return new GroupDefinition(Map.of(), Set.of(), Set.of("n"), true, true);
+            }
+
+            @Override
+            public void write(Write write, Duration deadline) {
+                List<JsonNode> values =
+                        Json.parseOrMissing(write.request.body()).findValues("n");
+                node.accept(values.stream().map(JsonNode::asInt).toList(), deadline);
+            }
+        };
+        var writer = new RowWriter(MockGroup.NAME, options, calls, new Listeners(List.of()), closed -> {});
+        writer.start();
+        return writer;
     }
 
     private CompletableFuture<byte[]> holdNextWrite() {
