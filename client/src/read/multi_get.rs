@@ -25,24 +25,23 @@
 mod cold;
 mod fresher;
 mod requests;
+mod retries;
 mod rounds;
+mod slow_peers;
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
 use smallvec::SmallVec;
 use stoa_env::BootTime;
 use stoa_protocol::limits::DEADLINE_US_MAX;
-use stoa_protocol::read_hints::is_cold_replica;
 use stoa_protocol::row_block::SubResponseRows;
-use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, MapVersion, NodeId, PartitionId};
+use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, PartitionId};
 
 use self::fresher::FresherSearch;
 use self::rounds::round_pause;
 pub use self::rounds::{ROUND_PAUSE, ROUND_PAUSE_MAX};
 use crate::cluster::peers::{PeerFailure, Peers};
-use crate::cluster::retry::jittered;
 use crate::cluster::routes::Route;
 pub use crate::cluster::shared::{ReadContext, SUB_REQUEST_ATTEMPTS_MAX};
 use crate::read::quota_slots::QuotaSlot;
@@ -638,76 +637,6 @@ impl MultiGet {
         }
     }
 
-    fn failed(
-        &mut self,
-        at: usize,
-        node: NodeId,
-        error: ErrorBody,
-        has_hedge_token: &mut Option<bool>,
-        now: BootTime,
-        context: &mut ReadContext<'_>,
-    ) {
-        let sub_request = &mut self.sub_requests[at];
-        if !matches!(sub_request.state, State::Open) {
-            return;
-        }
-        if is_cold_replica(&error) {
-            return self.on_cold(at, node, now, context);
-        }
-        sub_request.failed.push(node);
-        let (code, map_version) = (error.code, error.map_version);
-        let retry_after = Duration::from_millis(u64::from(error.retry_after_ms));
-        let has_fallback = sub_request.search.is_some();
-        // `NotFound` overrides a fallback, because the lagging replica that sent it may not know of a drop.
-        if code.class() == ErrorClass::Reject && (!has_fallback || code == ErrorCode::NotFound) {
-            self.rejection = Some(error);
-            return;
-        }
-        sub_request.last_error = Some(Box::new(error));
-        match code {
-            ErrorCode::NotReady
-            | ErrorCode::SchemaNotReady
-            | ErrorCode::Halted
-            | ErrorCode::ReplicaOut
-            | ErrorCode::LogFailed => {
-                context.peers.on_unready(node, sub_request.partition, now);
-            }
-            ErrorCode::NotHere => {
-                let seen = context.routes.map().version;
-                self.want_map(MapVersion(seen.0.max(map_version.0.saturating_sub(1))));
-            }
-            // Another node would soon run out of quota too.
-            ErrorCode::QuotaExceeded if !has_fallback => {
-                self.slot = self.slot.max(Some((now.plus(retry_after), node)));
-                let pause = jittered(ROUND_PAUSE * 4, context.random).max(retry_after);
-                self.sub_requests[at].retry_at = Some(now.plus(pause));
-                return;
-            }
-            // Retries add to the overload, so retrying one response's sub-requests elsewhere costs one hedge token.
-            ErrorCode::Overloaded if !*has_hedge_token.get_or_insert_with(|| context.budget.spend()) => {
-                if has_fallback {
-                    return self.fall_back(at, now, context);
-                }
-                if self.ask_cold(at, now, context) {
-                    return;
-                }
-                let sub_request = &mut self.sub_requests[at];
-                if sub_request.pending_requests.is_empty() && now.plus(retry_after) >= self.deadline {
-                    // Waiting cannot help, so the caller is told now.
-                    (sub_request.state, sub_request.retry_at, self.open) = (State::GivenUp, None, self.open - 1);
-                    return;
-                }
-                let pause = jittered(ROUND_PAUSE * 4, context.random).max(retry_after);
-                self.sub_requests[at].retry_at = Some(now.plus(pause));
-                return;
-            }
-            _ => {}
-        }
-        if self.sub_requests[at].pending_requests.iter().all(|&r| self.requests[r as usize].is_abandoned) {
-            self.ask(at, Reason::Retry, now, context);
-        }
-    }
-
     /// Assigns a sub-request to its best replica, schedules a retry after a pause, or gives up on it.
     fn ask(&mut self, at: usize, reason: Reason, now: BootTime, context: &mut ReadContext<'_>) {
         let sub_request = &self.sub_requests[at];
@@ -769,60 +698,6 @@ impl MultiGet {
             at
         });
         &mut self.assigned[at].1
-    }
-
-    /// Whether to fail over from a request. If all replicas are ejected, as after a pause of the network or of this
-    /// process, each gets its full silence timeout. Sending every read to all three would overload them when they
-    /// return.
-    fn should_fail_over(&self, request: &Request, now: BootTime, context: &mut ReadContext<'_>) -> bool {
-        if now < request.grace_until || !context.peers.eject_if_silent(request.node, Some(request.sent), now) {
-            return false;
-        }
-        let mut routes =
-            request.sub_requests.iter().flat_map(|&at| context.routes.of(self.sub_requests[at as usize].partition));
-        routes.any(|route| !context.peers.is_ejected(route.node))
-            || now >= context.peers.silent_at(request.node, request.sent, now)
-    }
-
-    /// Handles the ejection of a request's peer: its open sub-requests go elsewhere, outside the hedge budget.
-    fn fail_over(&mut self, request: usize, now: BootTime, context: &mut ReadContext<'_>) {
-        self.requests[request].is_abandoned = true;
-        let node = self.requests[request].node;
-        for at in self.carried_only_by(request) {
-            self.sub_requests[at].failed.push(node);
-            self.ask(at, Reason::Ejected, now, context);
-        }
-    }
-
-    /// Hedges a slow request: its open sub-requests also go elsewhere, for one token per node.
-    fn hedge(&mut self, request: usize, now: BootTime, context: &mut ReadContext<'_>) {
-        if self.hedging == Hedging::Off {
-            return;
-        }
-        let mut by_node: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
-        for at in self.carried_only_by(request) {
-            let usable = |(route, untried): &(Route, bool)| *untried && !context.peers.is_ejected(route.node);
-            let attempts_left = self.sub_requests[at].attempts < SUB_REQUEST_ATTEMPTS_MAX;
-            if let Some((route, _)) = self.choose(at, now, context).filter(usable).filter(|_| attempts_left) {
-                by_node.entry(route.node).or_default().push(at);
-            }
-        }
-        for (node, sub_requests) in by_node {
-            if !context.budget.spend() {
-                return; // wait for the slow response or an ejection
-            }
-            sub_requests.into_iter().for_each(|at| self.assign(at, node, Reason::Hedge));
-        }
-    }
-
-    /// The open sub-requests of a request that no other awaited request carries.
-    fn carried_only_by(&self, request: usize) -> Vec<usize> {
-        let alone = |at: &usize| {
-            let sub_request = &self.sub_requests[*at];
-            let is_awaited = |&&r: &&u32| r as usize != request && !self.requests[r as usize].is_abandoned;
-            matches!(sub_request.state, State::Open) && sub_request.pending_requests.iter().find(is_awaited).is_none()
-        };
-        self.requests[request].sub_requests.iter().map(|&at| at as usize).filter(alone).collect()
     }
 
     fn want_map(&mut self, newer_than: MapVersion) {

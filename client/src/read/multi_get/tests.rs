@@ -638,3 +638,11 @@ fn only_sub_requests_without_an_alternative_accept_a_cold_replica() {
     assert_eq!(script.hints(), [(A, true), (A, false)]);
     assert_eq!(script.read.sub_requests_of(1), [1]);
 }
+
+#[test]
+fn a_read_that_accepts_cold_replicas_lets_none_decline() {
+    let mut script = Script::new(1);
+    script.read.accept_cold();
+    script.fail(0, PeerFailure::Connection);
+    assert_eq!(script.hints(), [(A, true), (B, false)]);
+}
