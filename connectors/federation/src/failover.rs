@@ -35,6 +35,8 @@ impl<T: Transport> Agent<T> {
                     found => found?.location,
                 },
             };
+            // A project that was dropped and defined again starts with a low term.
+            let may_be_new = theirs.deletions.iter().any(|of| !of.is_copy && of.group.project == *project);
             if local.is_deposed_by(&at_home) {
                 self.control.failover(&take_over(&at_home)).await?;
                 tracing::warn!(
@@ -42,7 +44,7 @@ impl<T: Transport> Agent<T> {
                     primary = at_home.definition.cluster,
                     "a project was taken over, and is fenced here"
                 );
-            } else if own.term > at_home.term && !may_be_new(share, project) && share.hosts(&ours.name, project) {
+            } else if own.term > at_home.term && !may_be_new && share.hosts(&ours.name, project) {
                 match home.failover(&take_over(own)).await {
                     // The steps report the disagreement, and revocations must not wait for it.
                     Err(AdminError::Rejected { .. }) => {}
@@ -52,25 +54,6 @@ impl<T: Transport> Agent<T> {
         }
         Ok(())
     }
-}
-
-/// Whether a project may have been dropped and defined again, which gives it a low term.
-fn may_be_new(share: &Catalog, project: &str) -> bool {
-    share.federation().is_some_and(|of| of.deletions.iter().any(|of| !of.is_copy && of.group.project == project))
-}
-
-/// Whether home has no record of a move to another cluster that this member has learned from it. The member's revision
-/// does not show such a rollback, because being fenced does not advance it.
-pub(crate) fn home_has_lost_move(local: &Catalog, share: &Catalog) -> bool {
-    local.locations().any(|known| {
-        let project = &known.definition.project;
-        !local.is_primary(project)
-            && local.groups_of_project(project).next().is_some()
-            && share.is_primary(project)
-            && share.project(project).is_some()
-            && share.location(project).term < known.term
-            && !may_be_new(share, project)
-    })
 }
 
 /// Removes the steps that would make this member a primary although it has no record of the move, as after a rollback of

@@ -15,7 +15,7 @@ use stoa_protocol::{MapVersion, Reader, Wire};
 use tokio::sync::watch;
 
 use crate::erasures::{Missed, RecentErasures};
-use crate::failover::{home_has_lost_move, withhold_forgotten_moves};
+use crate::failover::withhold_forgotten_moves;
 use crate::schema_conflicts::{SchemaConflict, schema_conflicts};
 use crate::{Agent, Client, PAUSE};
 
@@ -148,18 +148,15 @@ impl<T: Transport> Agent<T> {
             if erasures.observe(&self.state().erasures, synced_us)
                 && let Some(ours) = ours.filter(|ours| Some(ours.id) == applied_in && applied > stored)
             {
-                let steps = Steps { federation: ours.id, revision: applied, steps: vec![Step::Advance] };
-                self.control.federate(&FederationCommand::Sync(steps)).await?;
+                self.advance(ours.id, applied).await?;
                 stored = applied;
             }
             updated?;
             if ours.zip(share.catalog.federation()).is_some_and(|(ours, theirs)| ours.id == theirs.id)
-                && (share.revision < stored
-                    || home.has_skipped(stored)
-                    || home_has_lost_move(&before.catalog, &share.catalog))
+                && (share.revision < stored || home.has_skipped(stored))
             {
                 // A home that was rolled back skips ahead, but what it has is older.
-                let revision = share.revision.min(MapVersion(stored.0.saturating_sub(1)));
+                let revision = share.revision.min(MapVersion(stored.0 - 1));
                 self.control.federate(&FederationCommand::Diverge(revision)).await?;
             }
             self.exchange_terms(&home, &self.current_catalog().await?, &share.catalog).await?;
@@ -168,6 +165,7 @@ impl<T: Transport> Agent<T> {
             if reconciled != Some((self.state().catalog.clone(), share.catalog.clone(), version)) {
                 let local;
                 (local, failures) = self.reconcile(&share, replacing).await?;
+                self.advance_if_fenced(&share).await?;
                 self.copy_revocations(&share).await?;
                 failures.extend(self.report_revoked_certificates(&home, &share).await?);
                 (reconciled, is_confirmed) = (Some((local, share.catalog.clone(), version)), false);
@@ -227,6 +225,23 @@ impl<T: Transport> Agent<T> {
         Ok((Catalog::default(), failures))
     }
 
+    /// Being fenced is not a step, but this cluster must notice if a rollback of home loses the promotion. Call it after
+    /// the steps, because advancing skips the deletions up to that revision.
+    async fn advance_if_fenced(&self, share: &Share) -> anyhow::Result<()> {
+        let catalog = self.state().catalog.clone();
+        if let Some(ours) = catalog.federation().filter(|ours| ours.revision < share.revision)
+            && catalog.fenced_groups().next().is_some()
+        {
+            self.advance(ours.id, share.revision).await?;
+        }
+        Ok(())
+    }
+
+    async fn advance(&self, federation: u128, revision: MapVersion) -> Result<(), AdminError> {
+        let steps = Steps { federation, revision, steps: vec![Step::Advance] };
+        self.control.federate(&FederationCommand::Sync(steps)).await.map(drop)
+    }
+
     /// Keeps the home cluster's records, to give them back if it is ever restored from an older backup.
     async fn copy_revocations(&self, share: &Share) -> anyhow::Result<()> {
         let state = self.state();
@@ -237,8 +252,7 @@ impl<T: Transport> Agent<T> {
                 && state.cluster_version >= ISOLATION_VERSION
                 && records.iter().any(|record| record.rule.certificates().is_some())
             {
-                let steps = Steps { federation: federation.id, revision: share.revision, steps: vec![Step::Advance] };
-                self.control.federate(&FederationCommand::Sync(steps)).await?;
+                self.advance(federation.id, share.revision).await?;
             }
             self.control.merge_revocations(&records, Effect::Record).await?;
         }
