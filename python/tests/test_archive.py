@@ -19,8 +19,11 @@ import pytest
 import stoa
 from local_nodes import Nodes
 from offline_support import all_rows
+from stoa.offline._archive import group_archiver
+from stoa.offline._archive.archiver import Archiver, Options
+from stoa.offline._archive.run import Run
 from stoa.offline._tables.storage import Storage
-from stoa.offline._tables.table import Table
+from stoa.offline._tables.table import CommitConflict, Table
 from support import eventually
 
 AT = datetime(2024, 1, 31, tzinfo=timezone.utc)
@@ -169,6 +172,32 @@ def test_a_storage_failure_is_reported_and_loses_nothing(nodes):
     blocker.unlink()
     group.history.flush()
     assert (rows_at(group.history.location, "x"), nodes.status(group)["problem"]) == ([(1,)], "")
+
+
+def test_an_archiver_that_keeps_getting_commit_conflicts_reports_them(nodes, monkeypatch):
+    group = nodes.define("conflicting", {"x": "Int32"}, history=True)
+    conflicts = threading.Event()
+    read = Run.read
+
+    def read_or_conflict(run):
+        if conflicts.is_set():
+            raise CommitConflict("injected conflict")
+        read(run)
+
+    monkeypatch.setattr(Run, "read", read_or_conflict)
+    monkeypatch.setattr(group_archiver, "REPORT_EVERY_S", 0.2)
+    archiver = Archiver(nodes.client._link, Options(str(Path("history").resolve())))
+    thread = threading.Thread(target=archiver.run)
+    thread.start()
+    try:
+        group.history.flush()
+        conflicts.set()
+        eventually(lambda: nodes.status(group)["problem"] == "injected conflict")
+        conflicts.clear()
+        eventually(lambda: not nodes.status(group)["problem"])
+    finally:
+        archiver.stopping.set()
+        thread.join()
 
 
 @pytest.mark.full
