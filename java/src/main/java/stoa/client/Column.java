@@ -113,7 +113,10 @@ public final class Column {
         boolean isWhole = isInteger() || slot.type() == MinorType.BIT;
         boolean isDecimal = slot.type() == MinorType.DECIMAL;
         expect(isFloat() || isWhole || isDecimal || slot.type() == MinorType.FIXED_SIZE_LIST, "numeric");
-        Objects.checkFromIndexSize(0, width, stride);
+        if (stride < width) {
+            throw new IndexOutOfBoundsException(
+                    "the stride is " + stride + ", but each row takes " + width + " floats");
+        }
         if (rows > 0) {
             Objects.checkFromIndexSize(offset, (rows - 1L) * stride + width, into.length);
         }

@@ -10,8 +10,10 @@ import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.TreeSet;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.stream.Stream;
 
 /**
@@ -48,6 +50,7 @@ final class Discovery {
     private final Nodes nodes;
     private final Call.Policy listing;
     private final boolean requiresTls;
+    private final AtomicBoolean wasPoolUnknown = new AtomicBoolean();
     private volatile Map<Endpoint, Candidate> candidates = Map.of();
     private volatile List<URI> inUse = List.of();
     private volatile Set<String> nearZones;
@@ -175,6 +178,7 @@ final class Discovery {
             throw new IOException("the response is not a list of nodes");
         }
         List<Endpoint> listed = new ArrayList<>();
+        warnOfUnknownPool(body.path("nodes").findValuesAsText("pool"));
         for (JsonNode node : body.path("nodes")) {
             URI url = Nodes.address(node.path("url").asText());
             String instance = node.path("instance").asText();
@@ -193,6 +197,16 @@ final class Discovery {
             aliases.put(alias.getKey(), alias.getValue().asText());
         }
         return new Listed(listed, aliases);
+    }
+
+    private void warnOfUnknownPool(List<String> pools) {
+        boolean isUnknown = options.pool != null && !pools.isEmpty() && !pools.contains(options.pool);
+        if (!wasPoolUnknown.getAndSet(isUnknown) && isUnknown) {
+            Reloading.LOG.log(
+                    Level.WARNING,
+                    "no node is in pool \"" + options.pool + "\", so requests go to the given addresses; the pools are "
+                            + new TreeSet<>(pools));
+        }
     }
 
     private <T> CompletableFuture<T> call(Call.Policy policy, Request<T> request) {

@@ -32,8 +32,14 @@ final class EventLoop {
     /** Tasks between two polls, so that a flood of requests does not starve responses and deadlines. */
     private static final int TASKS_MAX = 64;
 
+    private static final class IoThread extends Thread {
+        IoThread(Runnable task) {
+            super(task, "stoa-client-io");
+        }
+    }
+
     private final Selector selector;
-    private final Thread thread = new Thread(this::run, "stoa-client-io");
+    private final Thread thread = new IoThread(this::run);
     private final Queue<Runnable> tasks = new ConcurrentLinkedQueue<>();
     private final TreeSet<Timer> timers = new TreeSet<>();
     private long timersCreated;
@@ -47,6 +53,13 @@ final class EventLoop {
         }
         thread.setDaemon(true);
         thread.start();
+    }
+
+    /** An I/O thread that waited for a call would stop all of its calls and their deadlines. */
+    static void checkMayWait() {
+        if (Thread.currentThread() instanceof IoThread) {
+            throw new IllegalStateException("a listener must not wait for the client; use another thread");
+        }
     }
 
     void execute(Runnable task) {

@@ -25,6 +25,9 @@ final class RowBuffer {
     /** Batches up to this number are written or have failed. */
     private long finished;
 
+    /** The thread that has a batch in flight, and calls the listeners for it. */
+    private volatile Thread sender;
+
     private RowQueue.Taken inFlight;
     private volatile long bytes;
     private boolean isClosed;
@@ -36,6 +39,14 @@ final class RowBuffer {
 
     long bytes() {
         return bytes;
+    }
+
+    /** Refuses a thread that would wait for itself. */
+    void checkMayWait() {
+        EventLoop.checkMayWait();
+        if (Thread.currentThread() == sender) {
+            throw new IllegalStateException("a listener must not wait for its writer; use another thread");
+        }
     }
 
     /** Adds all rows, even beyond the limit, or none if there is no room within the time. */
@@ -113,6 +124,7 @@ final class RowBuffer {
                         ? Long.MAX_VALUE
                         : queue.dueInNs(options.linger.toNanos(), flushed, System.nanoTime());
                 if (dueInNs <= 0 || bytes >= options.maxBytes) {
+                    sender = Thread.currentThread();
                     inFlight = queue.take();
                     return inFlight.batch();
                 }
@@ -162,6 +174,7 @@ final class RowBuffer {
         locked(() -> {
             finished = inFlight.number();
             inFlight = null;
+            sender = null;
             countBytes();
             progressed.signalAll();
         });
@@ -186,6 +199,7 @@ final class RowBuffer {
     }
 
     private long awaitProgress(long waitNs) {
+        checkMayWait();
         try {
             return progressed.awaitNanos(waitNs);
         } catch (InterruptedException interrupted) {

@@ -147,6 +147,10 @@ public final class RowWriter implements AutoCloseable {
         release();
     }
 
+    void checkMayWait() {
+        buffer.checkMayWait();
+    }
+
     void start() {
         try {
             Runtime.getRuntime().addShutdownHook(atExit);

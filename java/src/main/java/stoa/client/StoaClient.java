@@ -89,6 +89,7 @@ public final class StoaClient implements AutoCloseable {
      * @throws CancellationException if the client is closed meanwhile, or the thread is interrupted, which it stays
      */
     public Answer read(Read read, Duration deadline) {
+        EventLoop.checkMayWait();
         return await(start(read, deadline));
     }
 
@@ -106,6 +107,7 @@ public final class StoaClient implements AutoCloseable {
      * @throws CancellationException if an interrupt or {@link #close} came before the request was sent
      */
     public Written write(Write write, Duration deadline) {
+        EventLoop.checkMayWait();
         return await(start(write, deadline));
     }
 
@@ -130,6 +132,7 @@ public final class StoaClient implements AutoCloseable {
         var calls = new Delivery.Calls() {
             @Override
             public GroupDefinition describe(Duration deadline) {
+                EventLoop.checkMayWait();
                 return await(start(describe, null, deadline));
             }
 
@@ -162,6 +165,7 @@ public final class StoaClient implements AutoCloseable {
      */
     @Override
     public void close() {
+        writers.forEach(RowWriter::checkMayWait);
         closing = true;
         boolean wasInterrupted = Thread.interrupted();
         List<RuntimeException> errors = new ArrayList<>();

@@ -3,8 +3,9 @@ package stoa.client;
 /**
  * Receives a client's metrics. {@code stoa.client.micrometer.MicrometerListener} passes them to Micrometer.
  *
- * <p>Methods run concurrently, mostly on the I/O threads, so they must not block or wait for the client. What they throw
- * is logged once, and otherwise ignored.
+ * <p>Methods run concurrently, mostly on the I/O threads, so they must not block. A call that would wait for its own
+ * thread, such as {@link StoaClient#read} or {@link RowWriter#flush}, throws {@link IllegalStateException}. What they
+ * throw is logged once, and otherwise ignored.
  */
 public interface StoaListener {
     /** A read, write or delete has ended. That includes each request of a {@link RowWriter}. */

@@ -72,17 +72,23 @@ class DiscoveryTest extends MockFixture {
         assertEquals(readsInA, a.count("POST"));
     }
 
-    @Test
-    void anUnknownZoneGetsOneWarning() throws Exception {
+    @ParameterizedTest
+    @ValueSource(strings = {"zone", "pool"})
+    void anUnknownZoneOrPoolGetsOneWarning(String setting) throws Exception {
         List<String> logged = new CopyOnWriteArrayList<>();
         Logger logger = Logger.getLogger(Reloading.LOG.getName());
         logger.setFilter(entry -> logged.add(entry.getLevel() + " " + entry.getMessage()));
         opened.push(() -> logger.setFilter(null));
         MockNode node = member("a1");
-        builder.zone("eu-north-1d");
-        assertRouting(discover(node.url()), node);
+        if (setting.equals("zone")) {
+            builder.zone("other");
+            assertRouting(discover(node.url()), node);
+        } else {
+            builder.pool("other");
+            readWell(discover(node.url()));
+        }
         until(() -> node.count("endpoints") >= 4);
-        logged.removeIf(line -> !line.startsWith("WARNING no node is in zone \"eu-north-1d\""));
+        logged.removeIf(line -> !line.startsWith("WARNING no node is in " + setting + " \"other\""));
         assertEquals(1, logged.size());
     }
 

@@ -17,9 +17,11 @@ import java.util.Random;
 import java.util.Set;
 import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeoutException;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.BiConsumer;
 import java.util.stream.IntStream;
@@ -191,6 +193,31 @@ class RowWriterTest extends MockFixture {
         retried.get();
         writer.close();
         assertEquals(List.of(1, 2), group.values("n"));
+    }
+
+    @Test
+    void aListenerThatWouldWaitForItselfIsRefused() throws Exception {
+        var owner = new AtomicReference<StoaClient>();
+        var refused = new CopyOnWriteArrayList<IllegalStateException>();
+        builder.listener(new StoaListener() {
+            @Override
+            public void onCall(CallReport call) {
+                refused.add(assertThrows(
+                        IllegalStateException.class, () -> owner.get().read(READ, LONG)));
+            }
+
+            @Override
+            public void onRowsWritten(RowWriter writer, int rows) {
+                refused.add(assertThrows(IllegalStateException.class, writer::flush));
+                refused.add(assertThrows(IllegalStateException.class, owner.get()::close));
+            }
+        });
+        owner.set(client());
+        try (RowWriter writer = owner.get().rowWriter(MockGroup.NAME, LAZY)) {
+            writer.write(row(1, 1));
+        }
+        until(() -> refused.size() == 3);
+        assertEquals(List.of(1), group.values("n"));
     }
 
     @Test

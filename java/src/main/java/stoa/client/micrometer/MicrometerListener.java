@@ -31,6 +31,7 @@ public final class MicrometerListener implements StoaListener {
     private final MeterRegistry registry;
     private final Map<Key, Meters> cached = new ConcurrentHashMap<>();
     private final Set<RowWriter> writers = ConcurrentHashMap.newKeySet();
+    private final Set<String> groupsWithGauge = ConcurrentHashMap.newKeySet();
 
     public MicrometerListener(MeterRegistry registry) {
         this.registry = Objects.requireNonNull(registry, "registry");
@@ -52,10 +53,12 @@ public final class MicrometerListener implements StoaListener {
     public void onWriterOpened(RowWriter writer) {
         String group = writer.group();
         writers.add(writer);
-        Gauge.builder("stoa.client.buffer.size", () -> bufferedBytes(group))
-                .baseUnit("bytes")
-                .tag("name", group)
-                .register(registry);
+        if (groupsWithGauge.add(group)) {
+            Gauge.builder("stoa.client.buffer.size", () -> bufferedBytes(group))
+                    .baseUnit("bytes")
+                    .tag("name", group)
+                    .register(registry);
+        }
         // An alert on an increase misses the first value of a new series.
         onRowsFailed(writer, 0);
     }
