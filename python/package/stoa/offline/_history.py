@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from .._client import Client
     from .._group import Group
     from .._write import WriteOptions
-    from ._history_read import Time
     from ._repair.refill import RefillReport
     from ._training.history_rows import HistoryRows
+    from ._training.time_option import Time
     from ._writes.backfill import BackfillReport
 
 

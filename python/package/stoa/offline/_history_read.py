@@ -4,12 +4,10 @@ The `stoa` binary checks that this file exists before it runs the command, so th
 """
 
 import json
-import re
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import asdict, dataclass
-from datetime import date, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -34,16 +32,12 @@ from ._tables.table import Table
 from ._training.build import _read_any_key, output_path
 from ._training.history_labels import try_record_export
 from ._training.history_rows import HistoryReport, HistoryRows
-from ._training.label_values import convert_time
+from ._training.time_option import Time, parse_time
 from ._training.training_set import _cast, batch_rows
 
 if TYPE_CHECKING:
     from .._client import Client
 
-Time = date | timedelta | str | float | None
-
-_AGE = re.compile(r"(\d+) *(s|seconds?|m|min|minutes?|h|hours?|d|days?) *(ago)?")
-_UNIT_S = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
 # More corrections than this suggest distinct events that share a key and time.
 _CORRECTED_SHARE_MAX = 0.01
 
@@ -105,24 +99,11 @@ def run_command(client: "Client", job: Mapping[str, Any]) -> int:
 
 
 def _range_of(start: Time, end: Time, now_us: int) -> tuple[int, int]:
-    start_us = START_US if start is None else _microseconds("start", start, now_us)
-    end_us = END_US if end is None else _microseconds("end", end, now_us)
+    start_us = START_US if start is None else parse_time("start", start, now_us)
+    end_us = END_US if end is None else parse_time("end", end, now_us)
     if start_us > end_us:
         raise InvalidInput(f"start ({start}) is after end ({end})")
     return start_us, end_us
-
-
-def _microseconds(name: str, given: Time, now_us: int) -> int:
-    if isinstance(given, str) and (age := _AGE.fullmatch(given.strip())):
-        return max(now_us - int(age[1]) * _UNIT_S[age[2][0]] * 10**6, START_US)
-    if isinstance(given, timedelta) and given >= timedelta(0):
-        return max(now_us - given // timedelta(microseconds=1), START_US)
-    try:
-        return int(convert_time(name, [given])[0].as_py())
-    except InvalidInput:
-        raise InvalidInput(
-            f'{name} is {given!r}; expected a time such as 2027-03-01T02:00:00Z, or an age such as "30d ago"'
-        ) from None
 
 
 def _features(spec: GroupSpec, columns: Sequence[str] | None) -> list[FeatureSpec]:

@@ -26,12 +26,12 @@ from ..._terminal import escape_line
 from ...errors import InvalidInput, NotFound, StoaError, _in_python_terms
 from .._tables.storage import Storage
 from .export import PandasColumns, decode_categoricals, extension_columns, nullable_dtype, with_pandas_types
-from .history_rows import HistoryRows
 from .label_csv import decompressed, read_csv
 from .label_parquet import open_parquet, parse_columns, with_columns
 from .label_tables import check_outside_tables, copy_delta_table, is_delta_table
 from .label_values import LabelColumns, convert, convert_time, find_columns
 from .on_demand import BATCH_ROWS, inputs_of
+from .spooled_rows import SpooledRows
 
 # The format of time strings, or the unit of numeric times, is inferred from this many rows at once.
 _KEY_ROWS = 1 << 20
@@ -124,8 +124,8 @@ def open_labels(given: Any, view: Mapping[str, Any], time: str, scratch: Path) -
         given = LabelFile(os.fspath(given), {})
     if isinstance(given, LabelFile):
         return _open_file(given, view, time, scratch)
-    if isinstance(given, HistoryRows):
-        return _HistoryLabels(given, view, time)
+    if isinstance(given, SpooledRows):
+        return _SpooledLabels(given, view, time)
     if isinstance(given, pd.Series):
         given = given.to_frame()
     if isinstance(given, pd.DataFrame):
@@ -223,17 +223,17 @@ class _TableLabels(Labels):
         yield self._table
 
 
-class _HistoryLabels(Labels):
-    def __init__(self, history: HistoryRows, view: Mapping[str, Any], time: str) -> None:
-        self._history = history
-        self.rows, self.columns = len(history), find_columns(history.schema.names, view, time)
+class _SpooledLabels(Labels):
+    def __init__(self, spooled: SpooledRows, view: Mapping[str, Any], time: str) -> None:
+        self._spooled = spooled
+        self.rows, self.columns = len(spooled), find_columns(spooled.schema.names, view, time)
 
     def stored_parts(self) -> Iterator[pa.Table]:
-        metadata = with_pandas_types(self._history.schema, {}).metadata
-        return (part.replace_schema_metadata(metadata) for part in self._history._parts())
+        metadata = with_pandas_types(self._spooled.schema, {}).metadata
+        return (part.replace_schema_metadata(metadata) for part in self._spooled._parts())
 
     def to_pandas(self) -> pd.DataFrame:
-        return self._history.to_pandas()
+        return self._spooled.to_pandas()
 
 
 class _FrameLabels(Labels):
