@@ -1,4 +1,4 @@
-"""An open feature view: online reads, training sets, and the comparison of the two."""
+"""An open feature view: online reads, training and scoring sets, and the comparison of history with serving."""
 
 import asyncio
 import os
@@ -20,7 +20,9 @@ from .errors import InvalidInput, NotFound, Unavailable, _from_code, _from_messa
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
+    from .offline._scoring.scoring_set import ScoringSet
     from .offline._training.compare import Comparison
+    from .offline._training.time_option import Time
     from .offline._training.training_set import TrainingSet
 
 # The types that a feature can have had before it was widened.
@@ -137,6 +139,51 @@ class View(Handle[_native.View]):
             current_values=current_values,
         )
         return training.build(self._link, self, labels_with(labels, file_options), time, options)
+
+    def scoring_set(
+        self,
+        at: "Time" = None,
+        *,
+        other_keys: Any = None,
+        inputs: Any = None,
+        keys_from: Any = None,
+        as_served: bool = False,
+        strictly_before: bool = False,
+        delay: timedelta | str | Mapping[Any, timedelta | str] | None = None,
+        current_values: bool | Iterable[Any] = False,
+        accept_gaps: bool = False,
+        wait: bool = True,
+        memory_limit: int | str | None = None,
+        progress: Progress = True,
+        spark: Any = None,
+    ) -> "ScoringSet | Any":
+        """Returns the features of all keys that have a row at a time, from history. Requires the `offline` extra.
+
+        at: a datetime, date or text (UTC unless it has a zone), or an age such as "1d ago". Default: now.
+        other_keys: the keys that are not to be listed, as a frame or a dict of columns or single values. Each of its
+            rows is combined with every listed key.
+        inputs: the request inputs of on-demand features: single values, or one for each row of `other_keys`.
+        keys_from: the feature groups whose keys are listed. Default: all that are read by exactly those keys.
+        spark: a session to run on. The result is then a DataFrame.
+
+        The other options are those of `training_set`, which gives the same values to labels at that time.
+        """
+        with importing:
+            from .offline._scoring import build as scoring
+            from .offline._training.build import Options
+
+        options = Options(
+            as_served=as_served,
+            accept_gaps=accept_gaps,
+            wait=wait,
+            memory_limit=memory_limit,
+            progress=progress,
+            spark=spark,
+            strictly_before=strictly_before,
+            delay=delay,
+            current_values=current_values,
+        )
+        return scoring.build(self._link, self, scoring.Request(at, other_keys, inputs, keys_from), options)
 
     def compare(self, *, keys: int = 1000, progress: Progress = True) -> "Comparison":
         """Recomputes a sample of `keys` keys per feature group from history, and explains each difference."""

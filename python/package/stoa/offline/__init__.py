@@ -1,7 +1,7 @@
 """History in Delta Lake tables, and the training sets that are built from it.
 
-Callers reach this package through `Group.history` (`_history.py`), `View.training_set` and the commands in
-`__main__.py`. Each folder imports only folders that are listed above it:
+Callers reach this package through `Group.history` (`_history.py`), `View.training_set`, `View.scoring_set` and the
+commands in `__main__.py`. Each folder imports only folders that are listed above it:
 
     _tables     the table format, storage and commits
     _engines    DuckDB and Spark
@@ -11,6 +11,7 @@ Callers reach this package through `Group.history` (`_history.py`), `View.traini
     _repair     refills, rebuilds and rollbacks of the online store
     _writes     backfills and offline-only feature groups
     _training   training sets
+    _scoring    scoring sets
 
 The folders' `__init__.py` files import nothing, so that Arrow, Delta Lake, DuckDB and Spark load only when needed.
 """

@@ -6,7 +6,7 @@ import re
 import shutil
 import tempfile
 import weakref
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from pathlib import Path
@@ -105,6 +105,18 @@ class DuckDB:
 
     def store(self, query: str, share: float = 0.0) -> str:
         self._run(f"CREATE TABLE {(name := self._name())} AS {query}", share)
+        return name
+
+    def store_by_rows(self, query: Callable[[str], str], labels: str, size_bytes: int, share: float = 0.0) -> str:
+        # Hash joins and a sort that all spill at once can run out of memory. A row is held by a join and by the sort.
+        count = min(-(-2 * size_bytes // self._memory_bytes), _BUCKETS_MAX)
+        if count <= 1:
+            return self.store(query("TRUE"), share)
+        [(first, last)] = self.fetch(f"SELECT min(_row), max(_row) FROM {labels} l")
+        name, step = self._name(), (last - first) // count + 1
+        for start in range(first, last + 1, step):
+            target = f"CREATE TABLE {name} AS" if start == first else f"INSERT INTO {name}"
+            self._run(f"{target} {query(f'_row BETWEEN {start} AND {start + step - 1}')}", share / count)
         return name
 
     def drop(self, *relations: str) -> None:

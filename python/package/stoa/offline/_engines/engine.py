@@ -1,6 +1,6 @@
 """The interface that queries need from a SQL engine. A relation is SQL that can follow FROM and take an alias."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
 import pyarrow as pa
@@ -10,6 +10,7 @@ from .._tables.table import Table
 
 NARROW_TYPES = {"Int8": "TINYINT", "Int16": "SMALLINT", "Int32": "INT", "Float32": "FLOAT"}
 """The SQL types of features that history stores in a wider type."""
+_VARIABLE_BYTES = 64
 
 
 class Engine(Protocol):
@@ -27,6 +28,12 @@ class Engine(Protocol):
 
     def store(self, query: str, share: float = 0.0) -> str:
         """Runs a query into a relation. `share` is its estimated part of the whole join, for progress."""
+
+    def store_by_rows(self, query: Callable[[str], str], labels: str, size_bytes: int, share: float = 0.0) -> str:
+        """Like `store`, for a join on the `_row` of `labels`, which may run for one range of rows after another.
+
+        `query` takes the range as a condition. `size_bytes` is an estimate for all joined rows.
+        """
 
     def drop(self, *relations: str) -> None:
         """Frees the results of `store`."""
@@ -61,6 +68,13 @@ class Engine(Protocol):
 
     def fold(self, item: str, step: str) -> str:
         """An aggregate that sorts structs and reduces them with `step`, an expression of `state` and `event`."""
+
+
+def bytes_of(kind: pa.DataType) -> int:
+    """An estimate of the size of one value."""
+    if pa.types.is_fixed_size_list(kind):
+        return int(kind.list_size) * 4
+    return 8 if pa.types.is_primitive(kind) else _VARIABLE_BYTES
 
 
 def without_orders(engine: Engine, scan: str, orders: pa.Table | None) -> str:

@@ -4,7 +4,7 @@ import json
 import re
 import uuid
 from base64 import b64encode
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import date
 from typing import Any
 
@@ -75,6 +75,9 @@ class Spark:
 
     def store(self, query: str, share: float = 0.0) -> str:
         return self.register(self.session.sql(query).localCheckpoint())
+
+    def store_by_rows(self, query: Callable[[str], str], labels: str, size_bytes: int, share: float = 0.0) -> str:
+        return self.store(query("TRUE"))
 
     def drop(self, *relations: str) -> None:
         for name in relations:

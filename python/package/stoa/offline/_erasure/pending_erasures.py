@@ -58,7 +58,7 @@ def _matcher(connection: _native.Connection, sweep: _native.Sweep, table: Table)
         if error.code != "WrongVersion":
             raise
         ticket, is_confirmed = None, True
-    if _has_role(connection, name):
+    if has_role(connection, name):
         blocked = _BlockedKeys(connection.group(name), table.state)
         return blocked if is_confirmed else _Undecided(blocked)
     if ticket is None:
@@ -74,7 +74,7 @@ def _status(connection: _native.Connection, group: str) -> dict[str, Any] | None
     return next((one for one in connection.histories() if one["group"] == group), None)
 
 
-def _has_role(connection: _native.Connection, group: str) -> bool:
+def has_role(connection: _native.Connection, group: str) -> bool:
     try:
         # Without a role this raises, whereas the erasure list would look empty.
         _native.list_loads(connection, group)

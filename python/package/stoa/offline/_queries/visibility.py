@@ -77,7 +77,7 @@ def _current_groups(view: Mapping[str, Any], given: Any) -> list[str]:
     if isinstance(given, bool | None):
         return sorted(group["name"] for group in view["groups"] if given and group["event_time"] is None)
     listed = given if isinstance(given, Iterable) and not isinstance(given, str | Mapping) else [given]
-    return sorted({_find_group(view, one, "current_values") for one in listed})
+    return sorted({find_group(view, one, "current_values") for one in listed})
 
 
 def _delays_us(view: Mapping[str, Any], given: Any, current: Sequence[str]) -> dict[str, int]:
@@ -85,7 +85,7 @@ def _delays_us(view: Mapping[str, Any], given: Any, current: Sequence[str]) -> d
         return {}
     delays: dict[str, int] = {}
     for one, duration in given.items() if isinstance(given, Mapping) else [(_OTHERS, given)]:
-        group = _OTHERS if one == _OTHERS else _find_group(view, one, "delay")
+        group = _OTHERS if one == _OTHERS else find_group(view, one, "delay")
         if group in delays:
             raise InvalidInput(f"delay names {group} twice; remove one")
         if group in current:
@@ -111,7 +111,7 @@ def _parse_delay(given: Any) -> int:
     return delay_us
 
 
-def _find_group(view: Mapping[str, Any], given: Any, option: str) -> str:
+def find_group(view: Mapping[str, Any], given: Any, option: str) -> str:
     """`given` is a definition, a handle or a name. The project and the version can be left out if that is unique."""
     name = str(getattr(given, "full_name", None) or getattr(given, "name", given))
     groups: list[str] = [group["name"] for group in view["groups"]]

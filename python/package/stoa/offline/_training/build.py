@@ -59,16 +59,19 @@ class Options:
     delay: Any = None
     current_values: Any = False
 
+    def visibility(self, view: Mapping[str, Any]) -> Visibility:
+        return Visibility.of(
+            view,
+            as_served=self.as_served,
+            strictly_before=self.strictly_before,
+            delay=self.delay,
+            current_values=self.current_values,
+        )
+
 
 def build(link: Link, view: View, labels: Any, time: str, options: Options) -> Any:
     definition = authorize(view, as_served=options.as_served)
-    visibility = Visibility.of(
-        definition,
-        as_served=options.as_served,
-        strictly_before=options.strictly_before,
-        delay=options.delay,
-        current_values=options.current_values,
-    )
+    visibility = options.visibility(definition)
     own_rows = check_history_labels(labels, definition, time, visibility)
     source = LabelSource.of(labels, definition)
     name = None if options.name is None else named.full_name(options.name, definition["name"])

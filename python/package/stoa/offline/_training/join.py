@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import pyarrow as pa
 
 from ..._terminal import join_lines
-from .._engines.engine import NARROW_TYPES, Engine, same_keys
+from .._engines.engine import NARROW_TYPES, Engine, bytes_of, same_keys
 from .._queries.aggregates import above_marks, aggregate, events_of, needed_events, without_reloaded
 from .._queries.arrival_order import replay
 from .._queries.duplicates import later_copies, warn_if_overlapping, warn_if_unchecked
@@ -32,6 +32,7 @@ from .._tables.pins import FeatureSet, Pin
 from .._tables.schema import FeatureSpec, GroupSpec
 from .._tables.segments import condition
 from .join_rebuilds import archived_spec, served_views
+from .repeated_keys import RepeatedKeys
 from .rewritten_rows import rewritten_features
 from .roles import Column, Role, hidden_of, roles_of
 from .snapshot_periods import has_many_round, is_round, leaking_period_us
@@ -52,6 +53,8 @@ _MILLISECOND_US = 1000
 _SAME_MS_SHARE, _SAME_MS_SHARE_AGGREGATED = 0.5, 0.05
 # A time that this many labels or keys share is that of a periodic snapshot, not of a label's own event.
 _SNAPSHOT_ROWS_MIN = 10
+# The size of a chosen row in a hash join, without its values.
+_CHOSEN_ROW_BYTES = 64
 _ROW_COLUMNS = ("_event_time", "_sequence", "_supplied", "_deleted")
 _DETAILS = {"event_time": "_event", "arrival_time": "_arrival", "order": "_order", "source": "_source"}
 _DETAILS |= {"deleted": "_deleted"}
@@ -182,6 +185,24 @@ def join(
     NAME.found is whether the key has a row, and NAME.used whether the value is from that event.
     """
     return history.retry_lost_files(pins, lambda: _join(engine, view, pins, labels, visibility, details))
+
+
+def live_keys(
+    engine: Engine, view: Mapping[str, Any], pins: Mapping[str, Pin], group: str, at_us: int, visibility: Visibility
+) -> str | None:
+    """Stores the keys for which `join` finds a row in a feature group at a time, as `_key_0` and so on.
+
+    Returns None if no file can have one.
+    """
+    if visibility.as_served:
+        view = served_views(view, pins, visibility, at_us, at_us)[at_us]
+    pin, definition = pins[group], next(one for one in view["groups"] if one["name"] == group)
+    spec = GroupSpec(definition).with_aggregates_of(archived_spec(pin))
+    # It stands for the labels until they are known. Only its times are used.
+    labels = LabelTable("", 1, at_us, at_us)
+    return history.retry_lost_files(
+        {group: pin}, lambda: _Source(engine, spec, pin, set(), labels, visibility, False).live_keys()
+    )
 
 
 def _join(
@@ -337,11 +358,34 @@ class _Source:
         """`key` has SQL for the key columns of the labels `l` in `relation`."""
         if not self._files:
             return _Chosen(self, [], None)
-        labels = self._labels_by(relation, key)
-        if self._spec.event_id:
-            self._skip_duplicates(labels)
-        rows, aggregates = self._choose(labels, positions, share), sorted(self._spec.aggregates.keys() & positions)
-        return _Chosen(self, rows, (self._aggregate(labels, aggregates), aggregates) if aggregates else None)
+        labels, has_one_time = self._labels_by(relation, key), self._labels.first_us == self._labels.last_us
+        if not (has_one_time and (repeated := RepeatedKeys.find(self._engine, labels, self._keys))):
+            return self._look_up(labels, positions, share)
+        _, rows, aggregates = self._look_up(repeated.distinct, positions, share)
+        rows = [(one, repeated.copy_to_all(chosen, list(self._value_columns(one)))) for one, chosen in rows]
+        if aggregates:
+            columns = [f"_{name}_{at}" for at in aggregates[1] for name in ("value", "count", "arrival")]
+            aggregates = repeated.copy_to_all(aggregates[0], columns), aggregates[1]
+        self._engine.drop(repeated.distinct)
+        return _Chosen(self, rows, aggregates)
+
+    def live_keys(self) -> str | None:
+        """Looks up every key that has been written, at the time of the first label."""
+        if not self._files:
+            return None
+        engine, keys = self._engine, self._keys[: len(self._spec.keys)]
+        columns = list(map(engine.quote, self._spec.keys))
+        renamed = ", ".join(f"{column} AS {key}" for column, key in zip(columns, keys, strict=True))
+        written = engine.store(f"""
+            SELECT min(_order) AS _row, CAST({self._labels.first_us} AS BIGINT) AS _time, {renamed}
+            FROM {self._rows} h WHERE NOT _deleted GROUP BY {", ".join(columns)}""")
+        self._size += LabelTable.of(engine, written).rows
+        [(_, newest)] = self._look_up(self._labels_by(written, keys), [], 0).rows
+        live = engine.store(f"""
+            SELECT {", ".join(keys)} FROM {written} l JOIN {newest} r ON l._row = r._row
+            WHERE NOT r._deleted AND {self.is_younger("r", self.row_age_us)}""")
+        engine.drop(written, newest)
+        return live
 
     def is_younger(self, alias: str, age_us: int | None) -> str:
         return "TRUE" if age_us is None else f"({alias}._event >= {self._read_time} - {age_us})"
@@ -375,6 +419,12 @@ class _Source:
             HAVING max({engine.microseconds("_event_time")}) > {first_us}
                 AND min(hash({values})) < max(hash({values}))"""
         return bool(engine.fetch(f"{query} LIMIT 1"))
+
+    def _look_up(self, labels: str, positions: Sequence[int], share: float) -> _Chosen:
+        if self._spec.event_id:
+            self._skip_duplicates(labels)
+        rows, aggregates = self._choose(labels, positions, share), sorted(self._spec.aggregates.keys() & positions)
+        return _Chosen(self, rows, (self._aggregate(labels, aggregates), aggregates) if aggregates else None)
 
     def _skip_duplicates(self, labels: str) -> None:
         """From now on, each event ID of the labels' keys has one row."""
@@ -519,21 +569,24 @@ class _Source:
         return winners
 
     def _values(self, features: FeatureSet) -> str:
+        columns = (f"{value} AS {name}" for name, value in self._value_columns(features).items())
+        return f"(SELECT {', '.join(columns)} FROM {self._scan} h)"
+
+    def _value_columns(self, features: FeatureSet) -> dict[str, str]:
+        """SQL for each column of a chosen row."""
         engine = self._engine
         arrival = engine.microseconds("_arrival_time")
         if self._repeated and not self._details:
             # A value is not late because a rollback has written it again.
             arrival = f"CASE WHEN NOT {condition(engine, self._repeated)} THEN {arrival} END"
-        columns = [
-            "_order",
-            f"{engine.microseconds('_event_time')} AS _event",
-            f"{arrival} AS _arrival",
-            "_deleted" if self._has_deletes else "FALSE AS _deleted",
-            *["_source"] * self._details,
-        ]
-        for position in features.positions:
-            columns.append(f"{engine.quote(self._columns[position].name)} AS _value_{position}")
-        return f"(SELECT {', '.join(columns)} FROM {self._scan} h)"
+        return {
+            "_order": "_order",
+            "_event": engine.microseconds("_event_time"),
+            "_arrival": arrival,
+            "_deleted": "_deleted" if self._has_deletes else "FALSE",
+            **({"_source": "_source"} if self._details else {}),
+            **{f"_value_{at}": engine.quote(self._columns[at].name) for at in features.positions},
+        }
 
 
 class _Projection:
@@ -561,6 +614,7 @@ class _Projection:
         self._current: dict[str, _Source] = {}
         self._checked: dict[str, Role] = {}
         self._features: dict[tuple[Role, int], list[str]] = {}
+        self._value_bytes = 0
         for role in dict.fromkeys(map(Role.of, columns)):
             source, rows, aggregates = chosen[role]
             self._add_role(role, source, rows)
@@ -572,7 +626,7 @@ class _Projection:
 
     def store_links(self, keys: int) -> str:
         """Stores the labels, which have this many keys, together with the columns."""
-        return self._engine.store(self._query(["_time", *(f"_key_{at}" for at in range(keys))]))
+        return self._store(["_time", *(f"_key_{at}" for at in range(keys))], "", 0)
 
     def run(self, view: Mapping[str, Any]) -> Joined:
         """Drops the chosen rows."""
@@ -586,8 +640,7 @@ class _Projection:
         totals |= {f"_unit_{head}": "min({})" for head in aggregated}
         for alias in (alias for _, alias in origins.values() if alias):
             totals |= {f"_late_{alias}": "count_if({})", f"_used_{alias}": "sum({} % 2147483647)"}
-        query = self._query([*totals, *(f"_age_{head}" for head in aggregated)])
-        result = engine.store(f"{query} {engine.in_row_order}", 0.1)
+        result = self._store([*totals, *(f"_age_{head}" for head in aggregated)], engine.in_row_order, 0.1)
         totals |= dict.fromkeys(map(engine.quote, origins), "count({})")
         sums = ", ".join(["count(*)", *(total.format(column) for column, total in totals.items())])
         [(rows, *found)] = engine.fetch(f"SELECT {sums} FROM {result} j")
@@ -730,6 +783,7 @@ class _Projection:
         head, aliases = self._roles[role]
         alias = aliases.get(feature.position)
         self._origins[name] = head, alias
+        self._value_bytes += bytes_of(feature.stored_type)
         self._features.setdefault((role, feature.position), []).append(name)
         cases = [f"WHEN _used_{alias} IS NOT NULL THEN _value_{alias}_{feature.position}"] if alias else []
         if feature.default is not None or not alias:
@@ -746,10 +800,16 @@ class _Projection:
             self._columns[f"{name}.found"] = f"_found_{head}" if head else "FALSE"
             self._columns[f"{name}.used"] = f"_used_{alias} IS NOT NULL" if alias else "FALSE"
 
-    def _query(self, more: Iterable[str]) -> str:
-        engine = self._engine
-        joins = [f"LEFT JOIN {one} r{at} ON l._row = r{at}._row" for at, one in enumerate(self._relations)]
-        inner = f"SELECT {', '.join(['l.*', *self._inner])} FROM {self._labels.relation} l {' '.join(joins)}"
+    def _store(self, more: Iterable[str], order: str, share: float) -> str:
+        engine, labels = self._engine, self._labels
         defaults = f"CROSS JOIN {engine.constant(pa.table(self._defaults))} d" if self._defaults else ""
         columns = ["_row", *(f"{value} AS {engine.quote(name)}" for name, value in self._columns.items()), *more]
-        return f"SELECT {', '.join(columns)} FROM ({inner}) j {defaults}"
+
+        def query(rows: str) -> str:
+            own, *chosen = (f"(SELECT * FROM {one} r WHERE {rows})" for one in (labels.relation, *self._relations))
+            joins = [f"LEFT JOIN {one} r{at} ON l._row = r{at}._row" for at, one in enumerate(chosen)]
+            inner = f"SELECT {', '.join(['l.*', *self._inner])} FROM {own} l {' '.join(joins)}"
+            return f"SELECT {', '.join(columns)} FROM ({inner}) j {defaults} {order}"
+
+        row_bytes = self._value_bytes + _CHOSEN_ROW_BYTES * len(self._relations)
+        return engine.store_by_rows(query, labels.relation, labels.rows * row_bytes, share)

@@ -36,6 +36,11 @@ class Evaluator:
         self.keys: dict[str, str] = dict(self._definition.get("keys", ()))
         self.stored = {name: features[name].type for one in self._definition["features"] for name in one["stored"]}
 
+    def check_inputs(self, inputs: list[list[Any]], rows: int) -> None:
+        """Raises if a read would refuse these results of `request_inputs`."""
+        nulls = [(name, kind, *_encode(pa.nulls(rows), kind)) for name, kind in (self.keys | self.stored).items()]
+        _native.evaluate(self._definition, nulls, inputs, [None] * rows)
+
     def evaluate(self, rows: pa.Table, inputs: Sequence[Iterator[Any]]) -> Iterator[pa.Table]:
         """Yields at least one part, with `_row` and the outputs.
 

@@ -13,9 +13,12 @@ from .job import Job
 
 
 def with_earlier_ttls(
-    view: dict[str, Any], tables: Mapping[str, Table], job: Job, visibility: Visibility
+    view: dict[str, Any], tables: Mapping[str, Table], job: Job | None, visibility: Visibility
 ) -> dict[str, Any]:
-    """Adds `earlier_ttls` to the view's feature groups, for `join_rebuilds.served_views`. A recipe keeps them."""
+    """Adds `earlier_ttls` to the view's feature groups, for `join_rebuilds.served_views`. A recipe keeps them.
+
+    It warns only about the labels of `job`.
+    """
     groups = []
     for group in view["groups"]:
         table = None if group["name"] in visibility.current else tables.get(group["name"])
@@ -23,7 +26,7 @@ def with_earlier_ttls(
             group = group | {"earlier_ttls": [[change.since_us, change.before] for change in changes]}
             for at, change in enumerate(changes):
                 end_us = changes[at + 1].until_us if at + 1 < len(changes) else END_US
-                for message in _uncertainties(table, change, end_us, job):
+                for message in _uncertainties(table, change, end_us, job) if job else ():
                     warnings.warn(f"{group['name']}: {message}", stacklevel=4)
         groups.append(group)
     return view | {"groups": groups}

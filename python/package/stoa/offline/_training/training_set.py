@@ -15,6 +15,7 @@ from ..._answer import pandas_of, polars_of
 from ..._arrow import type_of
 from ..._progress import Progress
 from .._engines.duckdb import DuckDB
+from .._engines.engine import bytes_of
 from . import statistics as statistics_module
 from .export import write_parquet
 from .join import Joined, TrainingReport, features_of
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
 
 _BATCH_BYTES = 32 << 20
 _BATCH_ROWS_MAX = 1 << 18
-_VARIABLE_BYTES = 64
 _ROWS_SHOWN = 10
 
 
@@ -119,15 +119,9 @@ class TrainingSet:
 
 
 def batch_rows(types: Iterable[pa.DataType]) -> int:
-    return min(max(_BATCH_BYTES // sum(map(_bytes_of, types)), 1), _BATCH_ROWS_MAX)
+    return min(max(_BATCH_BYTES // sum(map(bytes_of, types)), 1), _BATCH_ROWS_MAX)
 
 
 def _cast(column: pa.ChunkedArray, kind: pa.DataType) -> pa.Array | pa.ChunkedArray:
     # pyarrow can crash when it casts lists without any item to a fixed size.
     return pa.nulls(len(column), kind) if column.null_count == len(column) else column.cast(kind)
-
-
-def _bytes_of(kind: pa.DataType) -> int:
-    if pa.types.is_fixed_size_list(kind):
-        return int(kind.list_size) * 4
-    return 8 if pa.types.is_primitive(kind) else _VARIABLE_BYTES
