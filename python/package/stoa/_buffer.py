@@ -10,6 +10,7 @@ from contextlib import ExitStack, suppress
 from functools import cache
 
 from . import _native
+from ._greenlets import blocking
 from ._link import Handle, Link
 from .errors import BufferedWriteError, InvalidInput, StoaError
 
@@ -34,7 +35,7 @@ class Buffer:
             if native.take_catalog_change() and self.refresh_definition(native):
                 continue
             try:
-                if native.write_batches(encode(native.group)):
+                if blocking(native.write_batches, encode(native.group)):
                     return
             except InvalidInput:
                 # The rows may be right for a newer definition.
@@ -53,12 +54,12 @@ class Buffer:
         self._replace(used, current)
         return True
 
-    def close(self) -> None:
+    def close(self, run: Callable[[Callable[[], None]], None] = blocking) -> None:
         """Flushes and closes the buffer. If the call is interrupted, the buffer is closed again at exit."""
         with self._lock:
             self._is_closed = True
         try:
-            self.native.close()
+            run(self.native.close)
         except BufferedWriteError:
             _unclosed.discard(self)
             raise
@@ -70,7 +71,8 @@ class Buffer:
         if self.process != os.getpid() or self not in _unclosed:
             return
         try:
-            self.close()
+            # A finalizer must not switch greenlets, and no thread can start while the interpreter exits.
+            self.close(lambda close: close())
         except BaseException as error:
             logging.getLogger("stoa").error("%s: an unclosed writer may have lost rows: %r", self.group.name, error)
             if not isinstance(error, StoaError):
@@ -79,7 +81,7 @@ class Buffer:
     def _replace(self, used: _native.RowWriter, group: _native.Group) -> None:
         with self._lock:
             if self.native is used and not self._is_closed:
-                used.close()
+                blocking(used.close)
                 self.native = _native.RowWriter(group, *self._options)
             if self._is_closed:
                 self.native.close()

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import _native
 from ._buffer import Buffer
+from ._greenlets import blocking
 from ._imports import importing
 from ._keys import has_names, is_arrow_stream, is_spark_frame, key_lists, microseconds, repeatable
 from ._write import report_of, to_batch
@@ -91,14 +92,18 @@ class BufferedWriter:
                 raise InvalidInput("aggregated events cannot be deleted; use Client.forget to erase a key")
             if list(columns) != self._group._key_names and not has_names(keys):
                 raise self._group._other_keys()
-            return _native.delete_batches(group, key_lists(keys, columns), microseconds(at) if at else group.now_us())
+            return _native.delete_batches(
+                group, key_lists(keys, columns), microseconds(at) if at else blocking(group.now_us)
+            )
 
         self._buffer().add(encode)
 
     def flush(self, timeout: float | None = None) -> None:
         """Waits until the rows so far are durable. After `timeout` seconds, raises `Unavailable` and keeps the rows."""
         try:
-            self._buffer().native.flush(timeout)
+            # A forked process that has not written has nothing to flush, and must not spend the timeout on connecting.
+            if buffer := self._buffers.get(os.getpid()):
+                blocking(buffer.native.flush, timeout)
         finally:
             self._group._link.note_write(self._group.name)
 
@@ -219,7 +224,7 @@ def _encode(frame: Any, group: _native.Group, at_us: int | None = None) -> list[
         "dry_run": False,
         "is_copy": True,
         "ignore_unknown": True,
-        "at": group.now_us() if at_us is None else at_us,
+        "at": blocking(group.now_us) if at_us is None else at_us,
     }
     outcome = _native.convert_frame(group, to_batch(group, frame, {}), options, lambda *_: None, batches.append)
     try:

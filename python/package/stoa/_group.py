@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from . import _native
 from ._buffered_writer import BufferedWriter
+from ._greenlets import blocking
 from ._imports import importing
 from ._keys import has_names, is_arrow_stream, is_spark_frame, key_lists, microseconds, repeatable
 from ._link import Handle
@@ -49,7 +50,7 @@ class Group(Handle[_native.Group]):
     @property
     def online(self) -> bool:
         """False if the feature group is offline-only."""
-        found = _native.unserved(self._reopen())
+        found = blocking(_native.unserved, self._reopen())
         return not found or found[0] == "unfilled"
 
     @property
@@ -93,9 +94,9 @@ class Group(Handle[_native.Group]):
         def delete(native: _native.Group) -> int:
             if list(self.keys) != self._key_names and not has_names(keys):
                 raise self._other_keys()
-            lists, time = key_lists(keys, self.keys), microseconds(at) if at else native.now_us()
+            lists, time = key_lists(keys, self.keys), microseconds(at) if at else blocking(native.now_us)
             try:
-                return native.put([], lists, [(time, 0, None)] * len(lists[0]))
+                return blocking(native.put, [], lists, [(time, 0, None)] * len(lists[0]))
             except StoaError as error:
                 if not is_offline_refusal(error):
                     raise
@@ -179,7 +180,7 @@ class Group(Handle[_native.Group]):
         def put(native: _native.Group) -> int:
             if list(self.keys) != key_names:
                 raise self._other_keys()
-            return native.put(features, keys, events)
+            return blocking(native.put, features, keys, events)
 
         older = self._retry_if_outdated(put)
         self._link.note_write(self.name)
@@ -205,6 +206,8 @@ class Group(Handle[_native.Group]):
         try:
             report = self._route(frame, meter, options)
         finally:
+            # This ends a write that has outlived its greenlet.
+            meter.is_cancelled = True
             meter.close()
             self._link.note_write(self.name)
         if report.warning and (report.rows_read or "differs from the input" in report.warning):

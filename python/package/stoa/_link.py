@@ -5,6 +5,7 @@ import os
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
 from html import escape
@@ -12,6 +13,7 @@ from typing import Any, Generic, TypeVar
 from weakref import WeakKeyDictionary
 
 from . import _native
+from ._greenlets import blocking
 from ._settings import Settings
 from .errors import InvalidInput, NotFound, StoaError
 
@@ -30,6 +32,7 @@ class _ProcessState:
         # The native objects are kept here and not in their handles, so that closing a client frees its sockets even if
         # the application still has a view.
         self.opened: WeakKeyDictionary[object, Any] = WeakKeyDictionary()
+        self.opening: dict[object, Future[Any]] = {}
 
 
 class Link:
@@ -52,12 +55,12 @@ class Link:
     def connection(self) -> _native.Connection:
         process_state = self.process_state()
         with process_state.lock:
-            process_state.connection = process_state.connection or _native.Connection(self.settings)
+            process_state.connection = process_state.connection or blocking(_native.Connection, self.settings)
             return process_state.connection
 
     def for_project(self, name: str) -> _native.Connection:
         """The connection to the cluster that has a project, or the project of `project/name`."""
-        return self.connection().for_project(name)
+        return blocking(self.connection().for_project, name)
 
     def set_token(self, token: str) -> None:
         self.settings = replace(self.settings, token=token, api_key=None)
@@ -107,9 +110,32 @@ class Handle(Generic[Native]):
         native: Native = self._link.process_state().opened.get(self) or self._reopen()
         return native
 
+    def _start_opening(self) -> Future[Native]:
+        """Connects and opens in a thread, so that callers can stop waiting and a later call finds the work done."""
+        opening, new = self._link.process_state().opening, Future[Native]()
+        # This keeps one caller from cancelling it for all.
+        new.set_running_or_notify_cancel()
+        if (future := opening.setdefault(self, new)) is not new:
+            return future
+
+        def run() -> None:
+            try:
+                future.set_result(self._open())
+            except BaseException as error:
+                future.set_exception(error)
+            finally:
+                del opening[self]
+
+        try:
+            threading.Thread(target=run, name="stoa open", daemon=True).start()
+        except RuntimeError:
+            # No thread can start while the interpreter exits.
+            run()
+        return future
+
     def _reopen(self) -> Native:
         """Opens the definition that has this name now. If that fails, the handle stays as it was."""
-        native = self._opener(self._link.connection())
+        native = blocking(self._opener, self._link.connection())
         self._adopt(dict(native.keys()), dict(native.features()))
         self._link.process_state().opened[self] = native
         return native

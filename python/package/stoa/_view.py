@@ -3,11 +3,14 @@
 import asyncio
 import os
 from collections.abc import Iterable, Mapping
+from concurrent import futures
+from contextlib import suppress
 from datetime import datetime, timedelta
+from time import monotonic
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
-from . import _native
+from . import _greenlets, _native
 from ._answer import Answer
 from ._file_options import FileOptions, labels_with
 from ._imports import importing
@@ -15,6 +18,7 @@ from ._inputs import request_inputs
 from ._keys import index_of, key_lists, microseconds
 from ._link import Handle
 from ._progress import Progress
+from ._unavailable import UnavailableAnswer
 from .errors import InvalidInput, NotFound, Unavailable, _from_code, _from_message
 
 if TYPE_CHECKING:
@@ -27,6 +31,9 @@ if TYPE_CHECKING:
 
 # The types that a feature can have had before it was widened.
 _NARROWER = {"Int16": ["Int8"], "Int32": ["Int8", "Int16"], "Int64": ["Int8", "Int16", "Int32"], "Float64": ["Float32"]}
+_TIMEOUT_S_MAX = 60
+# The extension refuses a timeout of zero.
+_TIMEOUT_S_MIN = 0.001
 
 
 class View(Handle[_native.View]):
@@ -58,14 +65,23 @@ class View(Handle[_native.View]):
             `not_found` for the feature groups that need it.
         inputs: the request inputs of on-demand features, as a frame or a dict of columns or single values.
         now: the value of `now()` in on-demand features. Default: this machine's clock.
-        timeout: seconds per 4,096 rows, up to 60.
+        timeout: seconds per 4,096 rows, up to 60. It includes reconnecting after a fork or unpickling.
         max_age: how many seconds a replica may be behind before its values are `stale`; 0 is linearizable.
         partial: give values that time out the status `unavailable` instead of raising `Unavailable`.
         """
-        native = self._open()
+        if (native := self._link.process_state().opened.get(self)) is None:
+            deadline, opening = _deadline(timeout), self._start_opening()
+            futures.wait([opening], timeout)
+            if cause := _why_not_open(opening, timeout):
+                return self._unavailable(keys, cause, partial)
+            native, timeout = opening.result(), _time_left(deadline)
         ready = native.ready_keys(keys)
         request = None if inputs is None and now is None else self._request(keys, inputs, now)
-        found = native.get(ready or key_lists(keys, self.keys), timeout, self._link.freshness(max_age), request)
+        lists, freshness = ready or key_lists(keys, self.keys), self._link.freshness(max_age)
+        if (hub := _greenlets.current_hub()) is None:
+            found = native.get(lists, timeout, freshness, request)
+        else:
+            found = _greenlets.read(hub, native, lists, timeout, freshness, request)
         return Answer(self.name, found if partial else self._require_complete(found), None if ready else index_of(keys))
 
     async def get_async(
@@ -79,7 +95,13 @@ class View(Handle[_native.View]):
         partial: bool = False,
     ) -> Answer:
         """The asyncio version of `get`. Cancelling it aborts the read."""
-        native = self._link.process_state().opened.get(self) or await asyncio.to_thread(self._open)
+        if (native := self._link.process_state().opened.get(self)) is None:
+            deadline, opening = _deadline(timeout), self._start_opening()
+            with suppress(asyncio.TimeoutError, Unavailable):
+                await asyncio.wait_for(asyncio.wrap_future(opening), timeout)
+            if cause := _why_not_open(opening, timeout):
+                return self._unavailable(keys, cause, partial)
+            native, timeout = opening.result(), _time_left(deadline)
         loop = asyncio.get_running_loop()
         reads = _reads.get(id(loop)) or _reads.setdefault(id(loop), _Reads(loop))
         request = None if inputs is None and now is None else self._request(keys, inputs, now)
@@ -209,10 +231,35 @@ class View(Handle[_native.View]):
             raise _from_code(message, "NotFound", NotFound)
         super()._adopt(keys, features)
 
+    def _unavailable(self, keys: Any, cause: str, partial: bool) -> Answer:
+        answer = UnavailableAnswer(self.name, self.features, len(key_lists(keys, self.keys)[0]), cause, index_of(keys))
+        if not partial:
+            self._require_complete(answer._found)
+        return answer
+
     def _require_complete(self, found: _native.Answer) -> _native.Answer:
         if why := found.failure():
             raise _from_message(f"reading {self.name}: {why}; partial=True returns partial results", Unavailable)
         return found
+
+
+def _deadline(timeout: float) -> float:
+    if not 0 < timeout <= _TIMEOUT_S_MAX:
+        raise InvalidInput(
+            f"timeout is {timeout}; a read's deadline must be above 0 and at most {_TIMEOUT_S_MAX} seconds"
+        )
+    return monotonic() + timeout
+
+
+def _time_left(deadline: float) -> float:
+    return max(deadline - monotonic(), _TIMEOUT_S_MIN)
+
+
+def _why_not_open(opening: "futures.Future[_native.View]", timeout: float) -> str | None:
+    """None also for errors that a retry would not fix."""
+    if not opening.done():
+        return f"this process has not reconnected to the cluster within {timeout} s"
+    return str(error) if isinstance(error := opening.exception(), Unavailable) else None
 
 
 class _Reads:

@@ -11,6 +11,7 @@ from itertools import islice
 from typing import Any, Literal, TypedDict
 
 from . import _native, _program
+from ._greenlets import blocking
 from ._imports import importing, prepare_conversions
 from ._keys import is_arrow_stream, microseconds
 from ._progress import Meter
@@ -107,7 +108,7 @@ def column_types(group: _native.Group) -> dict[str, str]:
 
 
 def write_batch(group: _native.Group, batch: Any, options: WriteOptions, meter: Meter) -> WriteReport:
-    outcome = group.write(batch, {"dry_run": False} | arguments_of(options), meter.show)
+    outcome = blocking(group.write, batch, {"dry_run": False} | arguments_of(options), meter.show)
     try:
         return report_of(outcome, options)
     except StoaError as error:
