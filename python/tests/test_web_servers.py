@@ -1,4 +1,4 @@
-"""Reads and writes in forked workers and under gevent, also while the cluster is stalled."""
+"""Reads and writes in forked workers, under gevent and at exit, also while the cluster is stalled."""
 
 import asyncio
 import pickle
@@ -108,3 +108,43 @@ def test_other_greenlets_run_while_calls_wait(client, define):
     result = subprocess.run(command, env=variables(client), capture_output=True, text=True, check=False)
     assert (result.returncode, result.stderr) == (0, "")
     assert view.get([103], max_age=0, timeout=60).to_dict() == {"x": [103]}, "exiting flushes the writer"
+
+
+# The thread is in Python code that the extension has called, and asks for the GIL again and again during shutdown.
+EXIT = """
+import atexit, sys, threading, time
+finish, finished, inside = threading.Event(), threading.Event(), threading.Event()
+atexit.register(lambda: (finish.set(), finished.wait(60) and inside.wait(60) or print("a hook waited in vain")))
+import pyarrow, stoa
+from stoa import _write
+group = stoa.connect().group(sys.argv[1])
+
+class SlowBatch:
+    def __arrow_c_array__(self):
+        inside.set()
+        for _ in range(200):
+            time.sleep(0.001)
+        return pyarrow.record_batch({"id": [2], "x": [2]}).__arrow_c_array__()
+
+class SlowShutdown:
+    def __del__(self, sleep=time.sleep):
+        sleep(0.05)
+
+def write():
+    finish.wait()
+    group.write({"id": [1], "x": [1]})
+    finished.set()
+    while True:
+        _write.write_batch(group._open(), SlowBatch(), {}, _write.Meter(False))
+
+sys.slow = SlowShutdown()
+threading.Thread(target=write, daemon=True).start()
+"""
+
+
+def test_a_daemon_thread_writes_during_exit_hooks_and_does_not_abort_the_exit(client, define):
+    group, view = define({"x": "Int64"})
+    command = [sys.executable, "-c", EXIT, group.name]
+    result = subprocess.run(command, env=variables(client), capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stdout, result.stderr) == (0, "", "")
+    assert view.get([1], max_age=0, timeout=60).to_dict() == {"x": [1]}

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import _native
 from ._buffer import Buffer
+from ._exit import delaying_exit
 from ._greenlets import blocking
 from ._imports import importing
 from ._keys import has_names, is_arrow_stream, is_spark_frame, key_lists, microseconds, repeatable
@@ -226,7 +227,9 @@ def _encode(frame: Any, group: _native.Group, at_us: int | None = None) -> list[
         "ignore_unknown": True,
         "at": blocking(group.now_us) if at_us is None else at_us,
     }
-    outcome = _native.convert_frame(group, to_batch(group, frame, {}), options, lambda *_: None, batches.append)
+    batch = to_batch(group, frame, {})
+    with delaying_exit():
+        outcome = _native.convert_frame(group, batch, options, lambda *_: None, batches.append)
     try:
         report = report_of(outcome, {})
     except InvalidInput as error:

@@ -11,6 +11,7 @@ from itertools import islice
 from typing import Any, Literal, TypedDict
 
 from . import _native, _program
+from ._exit import delaying_exit, raise_if_exiting
 from ._greenlets import blocking
 from ._imports import importing, prepare_conversions
 from ._keys import is_arrow_stream, microseconds
@@ -99,7 +100,8 @@ def is_offline_refusal(error: StoaError) -> bool:
 
 def to_batch(group: _native.Group, frame: Any, options: WriteOptions) -> Any:
     """The frame as a record batch. Columns that the feature group does not have are of the null type."""
-    return _converter()(frame, column_types(group), options.get("map") or {}, dict(group.keys()))
+    with delaying_exit():
+        return _converter()(frame, column_types(group), options.get("map") or {}, dict(group.keys()))
 
 
 def column_types(group: _native.Group) -> dict[str, str]:
@@ -108,7 +110,12 @@ def column_types(group: _native.Group) -> dict[str, str]:
 
 
 def write_batch(group: _native.Group, batch: Any, options: WriteOptions, meter: Meter) -> WriteReport:
-    outcome = blocking(group.write, batch, {"dry_run": False} | arguments_of(options), meter.show)
+    def watch(progress: tuple[str, int, int] | None) -> None:
+        raise_if_exiting()
+        meter.show(progress)
+
+    with delaying_exit():
+        outcome = blocking(group.write, batch, {"dry_run": False} | arguments_of(options), watch)
     try:
         return report_of(outcome, options)
     except StoaError as error:

@@ -39,7 +39,7 @@ class Evaluator:
     def check_inputs(self, inputs: list[list[Any]], rows: int) -> None:
         """Raises if a read would refuse these results of `request_inputs`."""
         nulls = [(name, kind, *_encode(pa.nulls(rows), kind)) for name, kind in (self.keys | self.stored).items()]
-        _native.evaluate(self._definition, nulls, inputs, [None] * rows)
+        _native.evaluate(self._definition, nulls, inputs, [0] * rows)
 
     def evaluate(self, rows: pa.Table, inputs: Sequence[Iterator[Any]]) -> Iterator[pa.Table]:
         """Yields at least one part, with `_row` and the outputs.
