@@ -112,7 +112,7 @@ def test_an_earlier_time_has_the_keys_and_windows_of_then(shop):
     assert (rows["customer_id"], rows["orders_30d"]) == ([1, 2, 4, 5], [2, None, None, 0])
     assert column(shop.churn, "customer_id", delay="4d", wait=False) == [1, 2, 4]
     with pytest.warns(UserWarning, match="is empty: no key has a row in shop/profiles@1 or shop/orders@1") as caught:
-        empty = shop.offer.scoring_set(date(2000, 1, 1), wait=False, **OFFERS)
+        empty = shop.offer.scoring_set(date(2000, 1, 1), **OFFERS)
     assert caught[0].filename == __file__ and not list(empty.batches())
     assert empty.schema == shop.offer.scoring_set(wait=False, **OFFERS).schema
     with pytest.warns(UserWarning, match="in the future"):

@@ -92,6 +92,10 @@ try:
     sys.exit("no error")
 except stoa.NotFound:
     pass
+assert view.name in client.names("view")
+threads = gevent.get_hub().threadpool
+assert threads.apply(lambda: len(group.scan().to_arrow())) == 101
+assert threads.apply(stoa._greenlets.current_hub) is None, "each of gevent's threads would leave a pool behind"
 if os.fork() == 0:
     group.write({"id": [102], "x": [102]})
     read(view, 102)

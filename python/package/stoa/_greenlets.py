@@ -26,8 +26,9 @@ def current_hub() -> Any:
     monkey = sys.modules.get("gevent.monkey")
     if monkey is None or not monkey.is_module_patched("threading"):
         return None
-    gevent = sys.modules["gevent"]
-    return None if (hub := gevent.get_hub()) is gevent.getcurrent() else hub
+    # A thread without a hub has no other greenlets. Creating one would also leave a pool behind when the thread ends.
+    hub = sys.modules["gevent._hub_local"].get_hub_if_exists()
+    return None if hub is sys.modules["gevent"].getcurrent() else hub
 
 
 def blocking(call: Callable[..., Result], *arguments: Any) -> Result:
