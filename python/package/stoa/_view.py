@@ -1,13 +1,16 @@
-"""An open feature view: online reads, training sets, and the comparison of the two."""
+"""An open feature view: online reads, training and scoring sets, and the comparison of history with serving."""
 
 import asyncio
 import os
 from collections.abc import Iterable, Mapping
+from concurrent import futures
+from contextlib import suppress
 from datetime import datetime, timedelta
+from time import monotonic
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
-from . import _native
+from . import _greenlets, _native
 from ._answer import Answer
 from ._file_options import FileOptions, labels_with
 from ._imports import importing
@@ -15,16 +18,22 @@ from ._inputs import request_inputs
 from ._keys import index_of, key_lists, microseconds
 from ._link import Handle
 from ._progress import Progress
+from ._unavailable import UnavailableAnswer
 from .errors import InvalidInput, NotFound, Unavailable, _from_code, _from_message
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
+    from .offline._scoring.scoring_set import ScoringSet
     from .offline._training.compare import Comparison
+    from .offline._training.time_option import Time
     from .offline._training.training_set import TrainingSet
 
 # The types that a feature can have had before it was widened.
 _NARROWER = {"Int16": ["Int8"], "Int32": ["Int8", "Int16"], "Int64": ["Int8", "Int16", "Int32"], "Float64": ["Float32"]}
+_TIMEOUT_S_MAX = 60
+# The extension refuses a timeout of zero.
+_TIMEOUT_S_MIN = 0.001
 
 
 class View(Handle[_native.View]):
@@ -56,14 +65,23 @@ class View(Handle[_native.View]):
             `not_found` for the feature groups that need it.
         inputs: the request inputs of on-demand features, as a frame or a dict of columns or single values.
         now: the value of `now()` in on-demand features. Default: this machine's clock.
-        timeout: seconds per 4,096 rows, up to 60.
+        timeout: seconds per 4,096 rows, up to 60. It includes reconnecting after a fork or unpickling.
         max_age: how many seconds a replica may be behind before its values are `stale`; 0 is linearizable.
         partial: give values that time out the status `unavailable` instead of raising `Unavailable`.
         """
-        native = self._open()
+        if (native := self._link.process_state().opened.get(self)) is None:
+            deadline, opening = _deadline(timeout), self._start_opening()
+            futures.wait([opening], timeout)
+            if cause := _why_not_open(opening, timeout):
+                return self._unavailable(keys, cause, partial)
+            native, timeout = opening.result(), _time_left(deadline)
         ready = native.ready_keys(keys)
         request = None if inputs is None and now is None else self._request(keys, inputs, now)
-        found = native.get(ready or key_lists(keys, self.keys), timeout, self._link.freshness(max_age), request)
+        lists, freshness = ready or key_lists(keys, self.keys), self._link.freshness(max_age)
+        if (hub := _greenlets.current_hub()) is None:
+            found = native.get(lists, timeout, freshness, request)
+        else:
+            found = _greenlets.read(hub, native, lists, timeout, freshness, request)
         return Answer(self.name, found if partial else self._require_complete(found), None if ready else index_of(keys))
 
     async def get_async(
@@ -77,7 +95,13 @@ class View(Handle[_native.View]):
         partial: bool = False,
     ) -> Answer:
         """The asyncio version of `get`. Cancelling it aborts the read."""
-        native = self._link.process_state().opened.get(self) or await asyncio.to_thread(self._open)
+        if (native := self._link.process_state().opened.get(self)) is None:
+            deadline, opening = _deadline(timeout), self._start_opening()
+            with suppress(asyncio.TimeoutError, Unavailable):
+                await asyncio.wait_for(asyncio.wrap_future(opening), timeout)
+            if cause := _why_not_open(opening, timeout):
+                return self._unavailable(keys, cause, partial)
+            native, timeout = opening.result(), _time_left(deadline)
         loop = asyncio.get_running_loop()
         reads = _reads.get(id(loop)) or _reads.setdefault(id(loop), _Reads(loop))
         request = None if inputs is None and now is None else self._request(keys, inputs, now)
@@ -138,6 +162,51 @@ class View(Handle[_native.View]):
         )
         return training.build(self._link, self, labels_with(labels, file_options), time, options)
 
+    def scoring_set(
+        self,
+        at: "Time" = None,
+        *,
+        other_keys: Any = None,
+        inputs: Any = None,
+        keys_from: Any = None,
+        as_served: bool = False,
+        strictly_before: bool = False,
+        delay: timedelta | str | Mapping[Any, timedelta | str] | None = None,
+        current_values: bool | Iterable[Any] = False,
+        accept_gaps: bool = False,
+        wait: bool = True,
+        memory_limit: int | str | None = None,
+        progress: Progress = True,
+        spark: Any = None,
+    ) -> "ScoringSet | Any":
+        """Returns the features of all keys that have a row at a time, from history. Requires the `offline` extra.
+
+        at: a datetime, date or text (UTC unless it has a zone), or an age such as "1d ago". Default: now.
+        other_keys: the keys that are not to be listed, as a frame or a dict of columns or single values. Each of its
+            rows is combined with every listed key.
+        inputs: the request inputs of on-demand features: single values, or one for each row of `other_keys`.
+        keys_from: the feature groups whose keys are listed. Default: all that are read by exactly those keys.
+        spark: a session to run on. The result is then a DataFrame.
+
+        The other options are those of `training_set`, which gives the same values to labels at that time.
+        """
+        with importing:
+            from .offline._scoring import build as scoring
+            from .offline._training.build import Options
+
+        options = Options(
+            as_served=as_served,
+            accept_gaps=accept_gaps,
+            wait=wait,
+            memory_limit=memory_limit,
+            progress=progress,
+            spark=spark,
+            strictly_before=strictly_before,
+            delay=delay,
+            current_values=current_values,
+        )
+        return scoring.build(self._link, self, scoring.Request(at, other_keys, inputs, keys_from), options)
+
     def compare(self, *, keys: int = 1000, progress: Progress = True) -> "Comparison":
         """Recomputes a sample of `keys` keys per feature group from history, and explains each difference."""
         with importing:
@@ -162,10 +231,35 @@ class View(Handle[_native.View]):
             raise _from_code(message, "NotFound", NotFound)
         super()._adopt(keys, features)
 
+    def _unavailable(self, keys: Any, cause: str, partial: bool) -> Answer:
+        answer = UnavailableAnswer(self.name, self.features, len(key_lists(keys, self.keys)[0]), cause, index_of(keys))
+        if not partial:
+            self._require_complete(answer._found)
+        return answer
+
     def _require_complete(self, found: _native.Answer) -> _native.Answer:
         if why := found.failure():
             raise _from_message(f"reading {self.name}: {why}; partial=True returns partial results", Unavailable)
         return found
+
+
+def _deadline(timeout: float) -> float:
+    if not 0 < timeout <= _TIMEOUT_S_MAX:
+        raise InvalidInput(
+            f"timeout is {timeout}; a read's deadline must be above 0 and at most {_TIMEOUT_S_MAX} seconds"
+        )
+    return monotonic() + timeout
+
+
+def _time_left(deadline: float) -> float:
+    return max(deadline - monotonic(), _TIMEOUT_S_MIN)
+
+
+def _why_not_open(opening: "futures.Future[_native.View]", timeout: float) -> str | None:
+    """None also for errors that a retry would not fix."""
+    if not opening.done():
+        return f"this process has not reconnected to the cluster within {timeout} s"
+    return str(error) if isinstance(error := opening.exception(), Unavailable) else None
 
 
 class _Reads:
