@@ -6,6 +6,9 @@ export const ROOT = new URL("../", import.meta.url).href;
 /** The console is interactive, so its deadline is longer than the default for reads. */
 const DEADLINE_MS = 20_000;
 
+/** Keeps a read off the list of readers, so that looking at a view does not make it appear to be in use. */
+export const PREVIEW = { "Stoa-Preview": "true" };
+
 export class Problem extends Error {
   /** @param {number} status 0 if nothing was answered. @param {string} detail */
   constructor(status, detail) {
@@ -29,19 +32,20 @@ export async function send(path, init = {}) {
   throw new Problem(answer.status, told.detail ?? `The request failed with status ${answer.status}.`);
 }
 
-/** Integers that JavaScript would round arrive as strings, which the node also accepts.
- * @param {string} path @param {RequestInit} [init] */
-export async function ask(path, init) {
-  const text = await (await send(path, init)).text();
+/** @param {string} path @param {RequestInit} [init] */
+export const ask = async (path, init) => parseExact(await (await send(path, init)).text());
+
+/** Parses JSON. Integers that JavaScript would round become strings, which the node also accepts. @param {string} text */
+export function parseExact(text) {
   const exact = text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g, (token) =>
     /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${token}"` : token,
   );
   return JSON.parse(exact);
 }
 
-/** @param {string} path @param {unknown} body */
-export const post = (path, body) =>
-  ask(path, { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) });
+/** @param {string} path @param {unknown} body @param {Record<string, string>} [headers] */
+export const post = (path, body, headers) =>
+  ask(path, { method: "POST", headers: { "Content-Type": "application/json", ...headers }, body: JSON.stringify(body) });
 
 /** @param {Record<string, string>} values Empty ones are left out. */
 export const query = (values) => String(new URLSearchParams(Object.entries(values).filter(([, value]) => value)));

@@ -5,7 +5,7 @@ import { checkTable } from "./checks.js";
 import { h } from "./dom.js";
 import { ago, bytes, duration, percent, whole } from "./format.js";
 import { live, renew } from "./loading.js";
-import { badge, link, note, pairs, prose, section, table } from "./parts.js";
+import { badge, empty, link, note, pairs, prose, section, table } from "./parts.js";
 
 const MEMORY_EVERY_MS = 10_000;
 /** The share of a quota from which the data health report warns. */
@@ -15,6 +15,9 @@ const NEAR_QUOTA = 0.8;
  * @param {Description} described @param {string} feature Empty on the page of a feature group or view. */
 export function reportSections(described, feature) {
   const [freshness, coverage, checks] = ["Freshness", "Coverage", "Checks"].map(optionalSection);
+  const sections = [freshness.place, coverage.place, checks.place];
+  const hint = "Freshness targets, checks and the rows that recent reads missed appear here.";
+  const nothing = Object.assign(empty("No figures yet", hint), { hidden: true });
   /** @param {DataHealth | null} report */
   function show(report) {
     const targets = report?.freshness?.filter((one) => !feature || (one.feature ?? feature) === feature) ?? [];
@@ -22,8 +25,9 @@ export function reportSections(described, feature) {
     freshness.show(targets.length > 0 && freshnessTable(targets));
     coverage.show(reads.length > 0 && coverageTable(reads));
     checks.show(!feature && described.checks?.length > 0 && checkTable(described, report));
+    nothing.hidden = !report || sections.some(({ hidden }) => !hidden);
   }
-  return { places: [freshness.place, coverage.place, checks.place], show };
+  return { places: [sections, nothing], show };
 }
 
 /** @param {string} title */

@@ -6,6 +6,7 @@ import { fill, h } from "./dom.js";
 import { bytes, count, span, whole } from "./format.js";
 import { live, renew } from "./loading.js";
 import { badge, choice, heading, note, prose, section, table } from "./parts.js";
+import { tabs } from "./tabs.js";
 
 const [CLUSTER_EVERY_MS, TRAFFIC_EVERY_MS] = [3000, 10_000];
 const HEALTH = { serves: "healthy", troubled: "unhealthy", down: "down" };
@@ -49,10 +50,10 @@ export function clusterPage() {
     heading(title, "Cluster status"),
     live(CLUSTER_EVERY_MS, update),
     words,
-    moves,
-    section("Zones and nodes", zones, legend, details),
-    capacity,
-    traffic(),
+    tabs(
+      { title: "Nodes", draw: () => [moves, section("Zones and nodes", zones, legend, details), capacity] },
+      { title: "Traffic", draw: traffic, sections: ["Traffic"] },
+    ),
   ];
 }
 

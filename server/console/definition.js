@@ -13,9 +13,11 @@ import { historyOfGroup } from "./history.js";
 import { lineagePicture } from "./lineage.js";
 import { later, live, renew } from "./loading.js";
 import { loadsOfGroup } from "./loads.js";
+import { ownerOf } from "./owners.js";
 import { badge, heading, link, note, pairs, prose, section, table } from "./parts.js";
 import { sourcesOfGroup } from "./sources.js";
 import { comparison, distribution, featureTable, trainingSets } from "./statistics.js";
+import { tabs } from "./tabs.js";
 
 const FACTS_EVERY_MS = 10_000;
 
@@ -30,8 +32,26 @@ export async function definitionPage(kind, name, parameters, featureName = "") {
   const place = feature
     ? ["Feature of ", link("group", name)]
     : [kind === "group" ? "Feature group in " : "Feature view in ", link("project", project)];
-  const lineage = () => ask(`${path}/lineage?${query({ feature: featureName })}`);
-  const causes = reportSections(described, featureName);
+  const lineage = async () => lineagePicture(await ask(`${path}/lineage?${query({ feature: featureName })}`));
+  const scope = { [kind]: name };
+  const isGroup = kind === "group" && !feature;
+  const overview = () => [
+    ownProblems(scope, featureName),
+    feature && [aggregateOfFeature(described, feature), distribution(path, feature, compared)],
+    !described.unserved && later(() => example(kind, described, feature)),
+    section("Statistics", liveFacts(kind, path, featureName)),
+  ];
+  const features = () => [
+    described.features.length > 0 && featureTable(kind, described, compared),
+    aggregateTable(described),
+    described.on_demand.length > 0 && onDemandFeatures(described),
+    described.links.length > 0 && chainedLookups(described),
+    described.hidden.length > 0 && hiddenFeatures(described),
+  ];
+  function health() {
+    const causes = reportSections(described, featureName);
+    return [ownProblems(scope, featureName, causes.show), causes.places];
+  }
   return [
     h(
       "div",
@@ -42,24 +62,19 @@ export async function definitionPage(kind, name, parameters, featureName = "") {
       summary(described, feature),
       definitionActions(kind, described, feature),
     ),
-    ownProblems({ [kind]: name }, featureName, causes.show),
-    feature && aggregateOfFeature(described, feature),
-    feature ? distribution(path, feature, compared) : described.features.length > 0 && featureTable(kind, described, compared),
-    !feature && aggregateTable(described),
-    described.on_demand.length > 0 && onDemandFeatures(described),
-    described.links.length > 0 && chainedLookups(described),
-    described.hidden.length > 0 && hiddenFeatures(described),
-    section("Statistics", liveFacts(kind, path, featureName)),
-    causes.places,
-    kind === "group" && !feature && loadsOfGroup(name),
-    kind === "view" && trainingSets(name, compared),
-    kind === "group" && !feature && historyOfGroup(described),
-    kind === "group" && sourcesOfGroup(name),
-    section(
-      "Lineage",
-      later(async () => lineagePicture(await lineage())),
+    tabs(
+      { title: "Overview", draw: overview },
+      !feature && {
+        title: "Features",
+        draw: features,
+        sections: ["Features", "Aggregates", "On-demand features", "Chained lookups", "Hidden features"],
+      },
+      { title: "Health", draw: health, sections: ["Freshness", "Coverage", "Checks"] },
+      isGroup && { title: "Ingestion", draw: () => [sourcesOfGroup(name), loadsOfGroup(name)], sections: ["Sources", "Loads"] },
+      isGroup && { title: "History", draw: () => historyOfGroup(described), sections: ["History"] },
+      kind === "view" && { title: "Training sets", draw: () => trainingSets(name, compared), sections: ["Training sets"] },
+      { title: "Lineage", draw: () => section("Lineage", later(lineage)), sections: ["Lineage"] },
     ),
-    !described.unserved && later(() => example(kind, described, feature)),
   ];
 }
 
@@ -68,7 +83,7 @@ function summary(described, feature) {
   const { owner, tags } = feature ?? described;
   const terms = {
     Type: feature && h("code", "", feature.type),
-    Owner: owner ? filterLink("owner", owner) : "not set",
+    Owner: ownerOf(owner, described.name, (name) => filterLink("owner", name)),
     Cluster: described.cluster,
     Entity: described.entity && link("entity", described.entity),
     Keys: h("code", "", described.keys.map((key) => key.name).join(", ")),

@@ -1,6 +1,6 @@
 // Every operation of /openapi.json, with a form that sends it.
 
-import { ROOT } from "./api.js";
+import { PREVIEW, ROOT } from "./api.js";
 import { h } from "./dom.js";
 import { area, field, form, select } from "./forms.js";
 import { badge, code, heading, note, prose, section, table } from "./parts.js";
@@ -73,7 +73,7 @@ function operation(route) {
 function trial(route) {
   const [body] = Object.values(route.requestBody?.content ?? {});
   const example = body && (body.example ?? sample(body.schema ?? {}));
-  const media = Object.keys(route.responses[200]?.content ?? {});
+  const media = [...Object.keys(route.responses[200]?.content ?? {}), ...(route.responses[200]?.["x-binary-media-types"] ?? [])];
   const fields = [
     route.parameters?.map(parameterField),
     media.length > 1 && select("Accept", "$accept", media),
@@ -100,7 +100,7 @@ function parameterField({ name, schema, required, example, description }) {
 /** @param {Route} route @param {Record<string, string>} values */
 function request({ method, path, parameters = [], requestBody }, values) {
   const url = new URL(ROOT + path.slice(1).replace(/\{(\w+)\}/g, (_, name) => encodeURIComponent(values[name])));
-  const headers = new Headers();
+  const headers = new Headers(PREVIEW);
   for (const { name, schema, in: place } of parameters.filter(({ name }) => values[name])) {
     if (place === "header") headers.set(name, values[name]);
     if (place !== "query") continue;

@@ -1,11 +1,16 @@
 // An example read with sample keys, and the equivalent client code.
 
-import { ask, post, query, ROOT } from "./api.js";
+import { parameter, setParameters } from "./address.js";
+import { ask, post, PREVIEW, query, ROOT } from "./api.js";
 import { fill, h } from "./dom.js";
 import { field, form } from "./forms.js";
 import { later } from "./loading.js";
 import { badge, choice, code, empty, longTable, note, section } from "./parts.js";
-import { curl, python, rust } from "./snippets.js";
+import { curl, java, python, rust } from "./snippets.js";
+
+const LANGUAGES = { curl: "curl", python: "Python", java: "Java", rust: "Rust" };
+/** How many of a feature group's views are tried for its client code. */
+const VIEWS_MAX = 5;
 
 /** @param {Kind} kind @param {Description} described @param {Feature} [feature] */
 export async function example(kind, described, feature) {
@@ -14,30 +19,35 @@ export async function example(kind, described, feature) {
   if (!readable.length && !described.hidden.some((one) => one.may_read))
     return section("Example read", empty("No permission to read these values", "Ask a project owner for access."));
   const { row, remark } = await firstKeys(path);
-  let [keys, language] = [row, "curl"];
+  let keys = row;
+  let language = Object.hasOwn(LANGUAGES, parameter("language")) ? parameter("language") : "curl";
 
   const snippet = h("div");
+  async function clientCode() {
+    const chosen = language;
+    const found = kind === "view" ? { view: described, row: {} } : await viewOf(described, feature);
+    if (!found) return empty("No view to read", "The Python, Java and Rust clients read feature views. Create one to see their code.");
+    const read = request(found.view, { ...found.row, ...keys });
+    if (chosen === "rust") return code(rust(found.view, read.rows[0], await servingNode()));
+    return code((chosen === "java" ? java : python)(found.view, read));
+  }
   function showCode() {
-    if (language === "rust")
-      fill(
-        snippet,
-        later(() => rustCode(kind, described, keys, feature)),
-      );
-    else fill(snippet, code((language === "curl" ? curl : python)(`${ROOT}v1/${path}/read`, request(described, keys))));
+    fill(snippet, language === "curl" ? code(curl(`${ROOT}v1/${path}/read`, request(described, keys))) : later(clientCode));
   }
   /** @param {Row} given */
   async function read(given) {
     keys = given;
     showCode();
-    return values(await post(`${path}/read`, request(described, keys)), [...readable, ...described.on_demand]);
+    return values(await post(`${path}/read`, request(described, keys), PREVIEW), [...readable, ...described.on_demand]);
   }
   const fields = described.keys.map(({ name, type }) => field(name, name, { value: String(row[name] ?? ""), placeholder: type }));
   for (const { name, type } of described.inputs) fields.push(field(name, name, { placeholder: `${type} input` }));
   const reader = form(h("div", "fields", fields), "Read", read);
   const first = remark ? note(remark) : later(() => read(row));
   for (const event of ["submit", "input"]) reader.addEventListener(event, () => first.remove());
-  const languages = choice("Language", { curl: "curl", python: "Python", rust: "Rust" }, language, (chosen) => {
+  const languages = choice("Language", LANGUAGES, language, (chosen) => {
     language = chosen;
+    setParameters({ language });
     showCode();
   });
   showCode();
@@ -84,17 +94,27 @@ function values({ rows: [row] }, features) {
   });
 }
 
-/** The Rust client only reads views, so the snippet for a feature group uses a view that includes it.
- * @param {Kind} kind @param {Description} described @param {Row} keys @param {Feature} [feature] */
-async function rustCode(kind, described, keys, feature) {
+async function servingNode() {
   /** @type {Cluster | null} */
   const cluster = await ask("cluster").catch(() => null);
-  const node = cluster?.nodes.find(({ node }) => node === cluster.asked) ?? { address: "127.0.0.1:7001", zone: "a" };
-  if (kind === "view") return code(rust(described, typed(described.keys, keys), node));
+  return cluster?.nodes.find(({ node }) => node === cluster.asked) ?? { address: "127.0.0.1:7001", zone: "a" };
+}
+
+/** The clients only read views, so the code for a feature group uses one that includes it and that the caller can read.
+ * @param {Description} group @param {Feature} [feature] */
+async function viewOf(group, feature) {
   /** @type {Lineage} */
-  const { below } = await ask(`groups/${described.name}/lineage?${query({ feature: feature?.name ?? "" })}`);
-  const name = below.find(({ to }) => to.startsWith("view "))?.to.split(" ")[1];
-  if (!name) return empty("Not used by any view", "The Rust client reads feature views. Create one to see sample code.");
-  const [view, { row }] = await Promise.all([ask(`views/${name}`), firstKeys(`views/${name}`)]);
-  return code(rust(view, typed(view.keys, { ...row, ...keys }), node));
+  const { below } = await ask(`groups/${group.name}/lineage?${query({ feature: feature?.name ?? "" })}`);
+  const names = new Set(below.filter(({ to }) => to.startsWith("view ")).map(({ to }) => to.split(" ")[1]));
+  /** @type {Description[]} */
+  const usable = [];
+  for (const name of [...names].slice(0, VIEWS_MAX)) {
+    /** @type {Description | null} */
+    const view = await ask(`views/${name}`).catch((error) => ([403, 404].includes(error.status) ? null : Promise.reject(error)));
+    if (!view || view.unserved || ![...view.features, ...view.hidden].every((one) => one.may_read)) continue;
+    usable.push(view);
+    if (!view.deprecated) break;
+  }
+  const view = usable.at(-1);
+  return view && { view, row: (await firstKeys(`views/${view.name}`)).row };
 }

@@ -6,6 +6,7 @@ import { count, whole } from "./format.js";
 import { forgetResults, freshness } from "./freshness.js";
 import { failure, skeleton } from "./loading.js";
 import { overview } from "./overview.js";
+import { ownerOf } from "./owners.js";
 import { badge, button, choice, empty, heading, link, pairs } from "./parts.js";
 
 const KINDS = { "": "All", feature: "Features", group: "Feature groups", view: "Views", source: "Sources", project: "Projects" };
@@ -106,7 +107,8 @@ function result(found) {
     found.deprecated && badge("deprecated", "troubled"),
   );
   const facts = {
-    Owner: found.owner || "–",
+    // A source inherits from its feature group, which the result does not name.
+    Owner: found.kind !== "source" && (found.name.includes("/") ? ownerOf(found.owner, found.name) : found.owner || "not set"),
     Type: found.type && h("code", "", found.type),
     Entity: found.kind === "group" && found.entity,
     "Newest event": hasRows && freshness(group),

@@ -65,7 +65,7 @@ export function healthPanel(scope = {}) {
 
 /** The problems of a feature group, a view or a feature, if it has any.
  * @param {Record<string, string>} scope @param {string} feature @param {(report: DataHealth | null) => void} showMore */
-export function ownProblems(scope, feature, showMore) {
+export function ownProblems(scope, feature, showMore = () => {}) {
   const [list, unknown, notices] = [problemList(), unknownList(), noticeList()];
   const title = h("h2");
   const place = h("section", { class: "card padded health", "aria-label": "Problems", hidden: true });
@@ -73,7 +73,7 @@ export function ownProblems(scope, feature, showMore) {
     const problems = report?.problems.filter((one) => !feature || (one.feature ?? feature) === feature) ?? [];
     const isKnown = report?.unknown.length === 0;
     place.hidden = isKnown && !problems.length && !report?.notices?.length;
-    fill(title, problems.length ? count(problems.length, "problem") : isKnown ? "Personal data" : "Data health is unknown");
+    fill(title, problems.length ? count(problems.length, "problem") : isKnown ? "Notices" : "Data health is unknown");
     notices.show(report?.notices ?? []);
     list.show(problems, problems.length);
     unknown.show(report?.unknown ?? []);
@@ -139,7 +139,7 @@ function unknownList() {
   return { place, show };
 }
 
-/** The `personal` marks that do not protect their features. */
+/** What deserves attention but is not a problem, such as a deprecation or a `personal` mark without effect. */
 function noticeList() {
   const place = h("div", { class: "stack", hidden: true });
   /** @param {DataProblem[]} notices */

@@ -35,7 +35,7 @@ export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
     if (box.isRest) return svg("a", { href: location.hash, click: unfold }, shape(box, lineage));
     if (isOutside(box)) return svg("g", "outside", shape(box, lineage));
     const view = box.kind === "training set" && links.find(({ to }) => boxes[to] === box)?.from.split(" ")[1];
-    const address = view ? `view/${view}?against=${box.name}` : `${box.kind}/${box.name}`;
+    const address = view ? `view/${view}?tab=features&against=${box.name}` : `${box.kind}/${box.name}`;
     return svg("a", { href: `${ROOT}#/${address}` }, shape(box, lineage));
   });
   const picture = svg("svg", { width, height, role: "group", "aria-label": "From sources to models" }, curves, drawn);

@@ -46,7 +46,8 @@ export function later(load) {
   return place;
 }
 
-/** Calls `update` periodically while the returned element, which shows errors, is on the page. A hidden tab does not poll.
+/** Calls `update` periodically while the returned element, which shows errors, is on the page.
+ * It pauses while the window or the element's tab is hidden.
  * @param {number} everyMs @param {() => Promise<void>} update */
 export function live(everyMs, update) {
   const place = h("div", "stack", skeleton());
@@ -69,7 +70,7 @@ export function live(everyMs, update) {
   }
   function again() {
     if (!place.isConnected) return;
-    if (document.hidden) setTimeout(again, 500);
+    if (document.hidden || place.closest("[role=tabpanel][hidden]")) setTimeout(again, 500);
     else run();
   }
   run();

@@ -6,6 +6,8 @@ import { whole } from "./format.js";
 
 /** The number of rows drawn at a time, because a view can have 4,096 features. */
 const ROWS_AT_ONCE = 25;
+/** On a phone, a table with more columns shows each row as a block of labelled values. */
+const NARROW_COLUMNS_MAX = 3;
 
 /** @type {(eyebrow: Child, title: string, lead?: Child) => HTMLElement} */
 export const heading = (eyebrow, title, lead) =>
@@ -51,9 +53,10 @@ export function table(head, rows) {
     "",
     head.map((title) => h("th", { scope: "col" }, title)),
   );
-  const cells = (/** @type {Child[]} */ row) => row.map((cell) => h("td", "", cell));
+  const cells = (/** @type {Child[]} */ row) => row.map((cell, at) => h("td", { "data-label": head[at] }, cell));
   const lines = rows.map((row) => h("tr", "", cells(row)));
-  return h("div", { class: "card scroll", tabindex: 0 }, h("table", "", h("thead", "", titles), h("tbody", "", lines)));
+  const look = head.length > NARROW_COLUMNS_MAX ? "wide" : "";
+  return h("div", { class: "card scroll", tabindex: 0 }, h("table", look, h("thead", "", titles), h("tbody", "", lines)));
 }
 
 /** A table that can be filtered by name once it is long.

@@ -17,6 +17,7 @@ const KINDS = {
   missing_rows: "Missing rows",
   quota: "Memory quota",
   erasure: "Erasure",
+  deprecated: "Deprecated",
 };
 /** The section that shows a cause, by the problem's kind, or by its reason if it is `failing`.
  * @type {Record<string, string>} */
@@ -96,7 +97,9 @@ function causeAddress({ kind, reason, project, group, feature, view, source, tra
     const [page, show] = group && feature ? [`feature/${group}.${feature}`, "distribution"] : [`view/${view}`, "features"];
     return `${page}?${query({ against: training_set, show })}`;
   }
-  if (kind === "missing_rows") return `${view ? `view/${view}` : `group/${group}`}?show=coverage`;
+  const definition = view ? `view/${view}` : `group/${group}`;
+  if (kind === "missing_rows") return `${definition}?show=coverage`;
+  if (kind === "deprecated") return `${definition}?show=statistics`;
   if (reason === "grant" && view) return `view/${view}`;
   if (group) return `group/${group}?${query({ show: SECTIONS[kind] ?? SECTIONS[reason] })}`;
   return project ? `project/${project}` : "cluster";

@@ -8,8 +8,10 @@ import { action, area, field, form, NAME, select } from "./forms.js";
 import { healthPanel } from "./health.js";
 import { later, refresh } from "./loading.js";
 import { newView } from "./new-view.js";
-import { badge, button, code, empty, heading, link, longTable, note, section, table } from "./parts.js";
+import { findProject } from "./owners.js";
+import { badge, button, code, empty, heading, link, longTable, note, pairs, section, table } from "./parts.js";
 import { editor, removal, review, sendChange } from "./review.js";
+import { tabs } from "./tabs.js";
 
 export function changePage() {
   const projects = Object.entries(session.roles).map(([name, role]) => ({ name, role }));
@@ -46,17 +48,28 @@ export async function projectPage(name) {
   /** @type {Finds | undefined} */
   const finds = session.cluster && (await ask(`search?${query({ project: name, limit: "1" })}`));
   const cluster = finds?.found[0]?.cluster;
-  return [
-    heading(cluster ? `Project in cluster ${cluster}` : "Project", name),
-    healthPanel({ project: name }),
-    section("Feature groups and views", contents("project", name)),
-    memoryOfProject(name),
+  const project = await findProject(name).catch(() => undefined);
+  const overview = () => [healthPanel({ project: name }), section("Feature groups and views", contents("project", name))];
+  const definition = () =>
     section(
       "Definition",
       later(() => exported(which).then(code)),
       isOwner && action("Edit YAML", () => editor(which)),
+    );
+  const access = () => [section("API keys", keys(name)), section("Grants", grants(name))];
+  return [
+    h(
+      "div",
+      "stack",
+      heading(cluster ? `Project in cluster ${cluster}` : "Project", name, project?.description),
+      project && pairs({ Owner: project.owner ? filterLink("owner", project.owner) : "not set" }, "summary"),
     ),
-    isOwner && [section("API keys", keys(name)), section("Grants", grants(name))],
+    tabs(
+      { title: "Overview", draw: overview },
+      { title: "Memory", draw: () => memoryOfProject(name), sections: ["Memory"] },
+      { title: "Definition", draw: definition, sections: ["Definition"] },
+      isOwner && { title: "Access", draw: access, sections: ["API keys", "Grants"] },
+    ),
   ];
 }
 

@@ -1,6 +1,7 @@
 // Code to paste. Keys may hold any text, so each language quotes them by its own rules.
 
-import { session } from "./api.js";
+import { ROOT, session } from "./api.js";
+import { JAVA, literal, PYTHON } from "./literals.js";
 
 const needsKey = () => session.who !== "guest";
 
@@ -16,25 +17,54 @@ export function curl(url, request) {
   return lines.filter(Boolean).join(" \\\n  ");
 }
 
-/** @param {string} url @param {ReadRequest} request */
-export function python(url, { rows: [row], inputs }) {
-  const literal = (/** @type {unknown} */ value) =>
-    typeof value === "boolean" ? (value ? "True" : "False") : value === null ? "None" : JSON.stringify(value);
-  const items = (/** @type {object} */ values) =>
-    Object.entries(values)
-      .map(([name, value]) => `${literal(name)}: ${literal(value)}`)
-      .join(", ");
-  const header = '\n    headers={"Authorization": "Bearer " + os.environ["STOA_API_KEY"]},';
-  return `${needsKey() ? "import os\n" : ""}import requests
+/** @param {Description} view @param {ReadRequest} request */
+export function python({ name, keys, inputs }, { rows: [row], inputs: given = {} }) {
+  const columns = keys.map((key) => `${PYTHON.string(key.name)}: [${literal(PYTHON, key.type, row[key.name])}]`);
+  const values = inputs.map((one) => `${PYTHON.string(one.name)}: ${literal(PYTHON, one.type, given[one.name])}`);
+  const dict = `{${columns.join(", ")}}`;
+  return `import stoa
 
-answer = requests.post(
-    ${literal(url)},${needsKey() ? header : ""}
-    json={"rows": [{${items(row)}}]${inputs ? `, "inputs": {${items(inputs)}}` : ""}},
-    timeout=5,
-)
-answer.raise_for_status()
-for row in answer.json()["rows"]:
-    print(row["values"], row["status"])`;
+# Uses STOA_SEEDS, STOA_CERTS and STOA_API_KEY,
+# or else the \`stoa dev\` cluster in this directory.
+client = stoa.connect()
+view = client.view(${PYTHON.string(name)})
+answer = view.get(${values.length ? `\n    ${dict},\n    inputs={${values.join(", ")}},\n` : dict})
+for name, values in answer.to_dict().items():
+    print(name, values[0], answer.status(name)[0])`;
+}
+
+/** @param {Description} view @param {ReadRequest} request */
+export function java({ name, keys, inputs }, { rows: [row], inputs: given = {} }) {
+  const calls = (/** @type {(string | false)[]} */ all) => all.map((call) => (call ? `\n        ${call}` : "")).join("");
+  const options = [
+    ROOT.startsWith("https:") && '// For a node\'s own certificate: .tls(Pem.context(java.nio.file.Path.of("ca.pem")))',
+    `.discover(${JAVA.string(ROOT)})`,
+    needsKey() && '.key(System.getenv("STOA_API_KEY"))',
+  ];
+  const columns = keys.map((key) => `.key(${JAVA.string(key.name)}, ${literal(JAVA, key.type, row[key.name])})`);
+  const values = inputs.map(({ name, type }) => {
+    const list = given[name] == null ? "Collections.singletonList(null)" : JAVA.list(literal(JAVA, type, given[name]));
+    return `.input(${JAVA.string(name)}, ${list})`;
+  });
+  return `// Needs stoa:stoa-client, and the JVM option
+// --add-opens=java.base/java.nio=ALL-UNNAMED
+import java.time.Duration;
+import java.util.*;
+import stoa.client.*;
+
+public class Example {
+  public static void main(String[] args) throws Exception {
+    var builder = StoaClient.builder()${calls(options)};
+    Read read = Read.view(${JAVA.string(name)})${calls([...columns, ...values])};
+    try (StoaClient stoa = builder.build();
+        Answer answer = stoa.read(read, Duration.ofSeconds(10))) {
+      for (Column column : answer.columns()) {
+        System.out.printf("%s %s %s%n",
+            column.name(), column.get(0), column.status(0));
+      }
+    }
+  }
+}`;
 }
 
 /** @param {Description} view @param {Row} row @param {{address: string, zone: string}} node */

@@ -1,12 +1,14 @@
 // Kafka sources: the list, one source with its partitions, and the sources of a feature group.
 
 import { ask, exported } from "./api.js";
-import { h } from "./dom.js";
+import { fill, h } from "./dom.js";
 import { span, whole } from "./format.js";
 import { action } from "./forms.js";
 import { lineagePicture } from "./lineage.js";
 import { later, live, renew } from "./loading.js";
+import { ownerOf } from "./owners.js";
 import { badge, code, empty, heading, link, missingClusters, note, pairs, prose, section, table } from "./parts.js";
+import { tabs } from "./tabs.js";
 
 const SOURCES_EVERY_MS = 3000;
 const TONES = { running: "serves", paused: "accent", stopped: "down", stalled: "troubled", no_worker: "troubled" };
@@ -43,18 +45,27 @@ export function sourcePage(name) {
     renew(workers, rows.length > 0 && section("Workers", table(["Worker", "Problem"], rows)));
   }
   const yaml = action("Show YAML", () => later(() => exported({ kind: "source", name }).then(code)));
+  const lineage = async () => lineagePicture(await ask(`sources/${name}/lineage`));
   return [
-    h("div", "stack", heading(["Source in ", link("project", project)], own), h("div", "row", yaml)),
+    h("div", "stack", heading(["Source in ", link("project", project)], own), pairs({ Owner: owner(name) }, "summary"), h("div", "row", yaml)),
     live(SOURCES_EVERY_MS, update),
-    overview,
-    fields,
-    partitions,
-    workers,
-    section(
-      "Lineage",
-      later(async () => lineagePicture(await ask(`sources/${name}/lineage`))),
+    tabs(
+      { title: "Status", draw: () => [overview, fields, partitions, workers] },
+      { title: "Lineage", draw: () => section("Lineage", later(lineage)), sections: ["Lineage"] },
     ),
   ];
+}
+
+/** A source has the owner of its feature group. @param {string} name */
+function owner(name) {
+  const place = h("span", "", "…");
+  ask(`sources/${name}`)
+    .then(({ group }) => ask(`groups/${group}`))
+    .then(
+      (group) => fill(place, ownerOf(group.owner, name)),
+      () => fill(place, "unknown"),
+    );
+  return place;
 }
 
 /** A section that appears if the feature group has sources. @param {string} group */

@@ -1,9 +1,11 @@
 // Feature distributions, and their drift from the selected training set.
 
+import { setParameters } from "./address.js";
 import { ask, Problem, query, ROOT } from "./api.js";
 import { fill, h } from "./dom.js";
 import { ago, count, measured, percent, whole } from "./format.js";
 import { failure, later, refresh } from "./loading.js";
+import { ownerOf } from "./owners.js";
 import { badge, empty, link, longTable, note, section, table } from "./parts.js";
 import { frequencies, histogram, sparkline } from "./plots.js";
 
@@ -73,7 +75,7 @@ export function featureTable(kind, described, compared) {
         ],
         h("code", "", one.type),
         ...cells,
-        kind === "view" ? link("group", one.group) : one.owner || "–",
+        kind === "view" ? link("group", one.group) : ownerOf(one.owner, one.group),
       ];
     });
     return h("div", "stack features", rows, status);
@@ -93,7 +95,7 @@ export function trainingSets(view, { sets, error }) {
       empty("No named training sets", "Save one with `stoa training-set --name` to monitor drift."),
     );
   const row = (/** @type {TrainingSet} */ set) => [
-    set.may_read ? h("a", { href: `${ROOT}#/view/${view}?against=${set.name}` }, set.name) : set.name,
+    set.may_read ? h("a", { href: `${ROOT}#/view/${view}?tab=features&against=${set.name}` }, set.name) : set.name,
     whole(set.rows),
     set.as_served ? "as served" : "event time",
     ago(set.created_us),
@@ -109,7 +111,7 @@ function selectable(title, { sets, chosen }, show) {
   const options = ["", ...names].map((value) => h("option", { value, selected: value === chosen }, value || "Nothing"));
   const select = h("select", { change }, options);
   function change() {
-    history.replaceState(null, "", `${location.hash.split("?")[0]}?against=${select.value}`);
+    setParameters({ against: select.value });
     fill(place, show(select.value));
   }
   const selector = names.length > 0 && h("label", "row against", h("span", "muted", "Compare with"), select);

@@ -136,7 +136,7 @@ type Operation = {
   tags: string[];
   parameters?: Parameter[];
   requestBody?: { content: Content };
-  responses: Record<string, { description: string; content?: Content }>;
+  responses: Record<string, { description: string; content?: Content; "x-binary-media-types"?: string[] }>;
 };
 type OpenApi = { paths: Record<string, Record<string, Operation>>; components: { schemas: Record<string, Schema> } };
 type Measure = "number" | "date" | "timestamp" | "length" | "category";

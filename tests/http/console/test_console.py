@@ -5,7 +5,6 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -94,7 +93,11 @@ def enter(within: Page | Locator, fields: dict[str, str]) -> None:
 
 
 def region(page: Page, name: str) -> Locator:
-    return page.get_by_role("region", name=name)
+    return page.get_by_role("region", name=name, exact=True)
+
+
+def open_tab(page: Page, title: str) -> None:
+    page.get_by_role("tab", name=title).click()
 
 
 def sign_in(page: Page, key: str) -> None:
@@ -118,6 +121,8 @@ def check_accessibility(page: Page) -> None:
     found = page.evaluate("axe.run({preload: false, resultTypes: ['violations']}).then(all => all.violations)")
     assert not [(one["id"], one["nodes"][0]["html"]) for one in found if one["impact"] in ("serious", "critical")]
     assert page.evaluate("document.documentElement.scrollWidth") <= page.viewport_size["width"], page.url
+    is_cut = "table => table.getBoundingClientRect().right > innerWidth || table.scrollWidth > innerWidth"
+    assert not page.locator("table").evaluate_all(f"all => all.some({is_cut})"), page.url
 
 
 def test_the_program_has_every_file(cluster: Cluster) -> None:
@@ -136,7 +141,6 @@ def test_a_feature_is_found_and_read_by_keyboard(page: Page) -> None:
     expect(page.get_by_role("listitem")).to_have_text([re.compile("units_28d.*Int32.* ago.*1 view")])
     page.keyboard.press("ArrowDown")
     page.keyboard.press("Enter")
-    expect(region(page, "Lineage").get_by_role("link", name="shop/rank@1")).to_be_visible()
     expect(region(page, "Statistics")).to_contain_text("Rows3")
     expect(region(page, "Example read")).to_contain_text(re.compile(r"units_28d\d+present"))
     enter(page, {"product_id": "-99"})
@@ -148,6 +152,8 @@ def test_a_feature_is_found_and_read_by_keyboard(page: Page) -> None:
     page.keyboard.press("Enter")
     expect(region(page, "In your code")).to_contain_text("push_nullable(&[None])")
     expect(region(page, "Example read")).to_contain_text("not found")
+    open_tab(page, "Lineage")
+    expect(region(page, "Lineage").get_by_role("link", name="shop/rank@1")).to_be_visible()
 
 
 def test_visitors_are_refused_what_they_may_not_see(page: Page, cluster: Cluster) -> None:
@@ -176,14 +182,14 @@ def test_odd_text_and_large_integers_survive_page_forms_and_code(page: Page, clu
     change(page, "Edit details", {"Tags": ""}, "tags: [c")
     expect(page.locator(".lead")).to_have_text(MARKUP)
     assert page.locator(".value").inner_text() == str(LARGE)
-    for language, program in (("curl", "sh"), ("Python", sys.executable)):
-        press(page, language)
-        command = [program, "-c", region(page, "In your code").locator("pre").inner_text()]
-        assert str(LARGE) in subprocess.check_output(command, env={**os.environ, "STOA_API_KEY": key}, text=True)
+    command = ["sh", "-c", region(page, "In your code").locator("pre").inner_text()]
+    assert str(LARGE) in subprocess.check_output(command, env={**os.environ, "STOA_API_KEY": key}, text=True)
+    press(page, "Python")
+    expect(region(page, "In your code")).to_contain_text("No view to read")
 
 
 def test_an_owner_changes_the_catalog_by_forms(page: Page, cluster: Cluster) -> None:
-    page.goto("/#/group/shop/products@1")
+    page.goto("/#/group/shop/products@1?tab=features")
     change(page, "Add a feature", {"Name": "weight", "Type": "Float32"}, "name: weight")
     page.get_by_role("link", name="weight").click()
     expect(page.locator("h1")).to_have_text("weight")
@@ -193,7 +199,9 @@ def test_an_owner_changes_the_catalog_by_forms(page: Page, cluster: Cluster) -> 
     assert "2040" in cluster.ask("GET", "/v1/views/shop/parcels@1").json()["deprecated"]
     press(page, "Drop")
     enter(page, {"Type": "shop/parcels@1"})
-    press(page, "Drop permanently", "Show grants", "Drop grant")
+    press(page, "Drop permanently")
+    open_tab(page, "Access")
+    press(page, "Show grants", "Drop grant")
     enter(page, {"Type": "crm"})
     press(page, "Drop permanently", "New API key")
     assert not re.search("parcels|kind: grant", cluster.ask("GET", "/v1/definitions?project=shop").text)
@@ -206,7 +214,7 @@ def test_an_owner_changes_the_catalog_by_forms(page: Page, cluster: Cluster) -> 
 
 
 def test_a_change_does_not_overwrite_a_quicker_one(page: Page, cluster: Cluster) -> None:
-    page.goto("/#/project/shop")
+    page.goto("/#/project/shop?tab=definition")
     press(page, "Edit YAML")
     enter(page, {"YAML": "{kind: project, name: shop, owner: slow}"})
     press(page, "Review")
@@ -220,15 +228,17 @@ def test_a_change_does_not_overwrite_a_quicker_one(page: Page, cluster: Cluster)
 
 
 def test_a_source_is_reached_from_its_group_and_shows_its_state(page: Page, cluster: Cluster) -> None:
-    page.goto("/#/group/shop/products@1")
+    page.goto("/#/group/shop/products@1?tab=ingestion")
     expect(region(page, "Sources")).to_contain_text("shop/feedno worker")
+    open_tab(page, "Lineage")
     expect(region(page, "Lineage")).to_contain_text("topicshop.products")
     region(page, "Lineage").get_by_role("link", name="shop/feed").click()
     notice = page.get_by_role("main").get_by_role("status")
     expect(notice).to_contain_text("stoa ingest")
-    expect(region(page, "Lineage").get_by_role("link", name="shop/rank@1")).to_be_visible()
     cluster.ask("POST", "/v1/sources/shop/feed/pause").raise_for_status()
     expect(notice).to_contain_text("stoa source resume")
+    open_tab(page, "Lineage")
+    expect(region(page, "Lineage").get_by_role("link", name="shop/rank@1")).to_be_visible()
     page.get_by_role("link", name="Sources").click()
     expect(page.get_by_role("row", name="shop/feed")).to_contain_text("paused")
 
@@ -268,6 +278,7 @@ def test_the_overview_leads_to_a_histogram_by_keyboard(page: Page) -> None:
     expect(page.get_by_role("article")).to_have_count(1)
     for key in ("ArrowDown", "ArrowDown", "Enter"):
         page.keyboard.press(key)
+    page.get_by_role("tab", name="Overview").press("ArrowRight")
     expect(region(page, "Features").get_by_role("img", name="Distribution of price")).to_be_visible()
     expect(region(page, "Features")).to_contain_text("Sample of 3 online rows")
     region(page, "Features").get_by_role("link", name="units_28d").click()
@@ -293,12 +304,15 @@ def test_a_training_set_is_selected_and_its_values_are_shown_as_text(page: Page,
         route.fulfill(json=report)
 
     page.route("**/statistics?*against=*", compare)
-    page.goto("/#/view/shop/rank@1")
+    page.goto("/#/view/shop/rank@1?tab=training-sets")
     expect(region(page, "Training sets")).to_contain_text(MARKUP)
+    region(page, "Training sets").get_by_role("link", name="shop/april").click()
     row = region(page, "Features").get_by_role("row").filter(has=page.get_by_role("link", name="title"))
     expect(row).to_contain_text(f"{MARKUP}0 %no drift")
     page.get_by_label("Compare with").select_option("shop/march")
     expect(row).to_contain_text(f"major drift PSI 0.50{MARKUP}")
+    page.reload()
+    expect(row).to_contain_text("major drift")
     row.get_by_role("link", name="title").click()
     expect(region(page, "Distribution")).to_contain_text(re.compile(f"major drift.*{re.escape(MARKUP)}100 %25 %"))
     page.get_by_label("Compare with").select_option("Nothing")
@@ -308,7 +322,7 @@ def test_a_training_set_is_selected_and_its_values_are_shown_as_text(page: Page,
 
 @pytest.mark.full
 def test_history_is_configured_and_survives_other_edits(page: Page, cluster: Cluster) -> None:
-    page.goto("/#/group/shop/products@1")
+    page.goto("/#/group/shop/products@1?tab=history")
     expect(region(page, "History")).to_contain_text("Only the newest values")
     press(page, "Configure history")
     page.get_by_label("Keep history").check()
@@ -335,6 +349,9 @@ def test_every_operation_has_a_form_and_reads_can_be_tried(page: Page, cluster: 
         enter(operation, {"project": "shop", "name": "rank@1", "Stoa-Deadline-Ms": "30000", **more})
         press(operation, "Send")
         expect(operation.locator("pre")).to_contain_text('"price": "present"')
+    operation.get_by_label("Accept").select_option("application/vnd.apache.arrow.stream")
+    press(operation, "Send")
+    expect(operation.get_by_role("link", name="Download response")).to_be_visible()
     page.locator("details").evaluate_all("all => all.forEach(one => one.open = true)")
     paths = cluster.ask("GET", "/openapi.json").json()["paths"]
     expect(page.locator("form")).to_have_count(sum(map(len, paths.values())))
@@ -350,12 +367,16 @@ def test_pages_fit_and_axe_finds_no_serious_fault(page: Page, theme: str, width:
 
     titles = {"docs": "Try", "#/": "Find", "#/sign-in": "Sign", "#/cluster": "Cluster", "#/change": "Projects"}
     titles |= {"#/sources": "Sources", "#/source/shop/feed": "feed"}
+    titles |= {"#/project/shop": "shop", "#/group/shop/products@1?language=java": "products"}
     if os.environ.get("STOA_TEST_FULL"):
         titles |= {f"#/feature/shop/products@1.{name}": name for name in ("price", "title")}
     for address, title in {**titles, "#/view/shop/rank@1": "rank"}.items():
         page.goto(f"/{address}")
         expect(page.locator("h1")).to_contain_text(title)
         check_accessibility(page)
+        for tab in page.get_by_role("tab").all()[1:] if os.environ.get("STOA_TEST_FULL") else []:
+            tab.click()
+            check_accessibility(page)
     press(page, "Drop")
     check_accessibility(page)
 
@@ -364,10 +385,12 @@ def test_a_killed_node_is_shown_as_down_and_comes_back(page: Page, cluster: Clus
     page.goto("/#/cluster")
     health = page.get_by_role("article", name="Node 3").locator(".badge")
     expect(health).to_have_text("healthy")
+    open_tab(page, "Traffic")
     chart = page.get_by_role("slider", name="Requests")
     expect(chart).to_have_attribute("aria-valuetext", re.compile(r"reads \d"))
     chart.press("Home")
     expect(chart).to_have_attribute("aria-valuenow", "0")
+    open_tab(page, "Nodes")
     cluster.kill(3)
     expect(health).to_have_text("down")
     expect(page.get_by_role("main").get_by_role("status")).to_contain_text(re.compile("[Nn]ode 3"))
@@ -382,9 +405,11 @@ def test_a_view_shows_its_on_demand_features_and_reads_with_inputs(page: Page, c
     view |= {"inputs": [{"name": "bonus", "type": "Int8"}], "on_demand": [{"name": "text", "expression": expression}]}
     cluster.apply(json.dumps(view))
     sign_in(page, cluster.key("crm", "reader"))
-    page.goto("/#/view/crm/offer@1")
+    page.goto("/#/view/crm/offer@1?tab=features")
     expect(region(page, "On-demand features")).to_contain_text(expression)
+    open_tab(page, "Lineage")
     expect(region(page, "Lineage")).to_contain_text("input crm/offer@1.bonus")
+    open_tab(page, "Overview")
     enter(example := region(page, "Example read"), {"handle": "nobody", "id": "1", "bonus": "2"})
     press(example, "Read")
     expect(example).to_contain_text(MARKUP)
@@ -397,9 +422,10 @@ def test_a_view_shows_its_links_and_hidden_features(page: Page, cluster: Cluster
       features: [{group: crm/people@1, feature: points, of: person, as: peer_id, hidden: true},
                  {group: crm/people@1, feature: points, of: peer}]}""")
     sign_in(page, cluster.key("crm", "reader"))
-    page.goto("/#/view/crm/peer@1")
+    page.goto("/#/view/crm/peer@1?tab=features")
     expect(region(page, "Chained lookups")).to_contain_text("peer_id")
     expect(region(page, "Hidden features")).to_contain_text("peer_id")
+    open_tab(page, "Lineage")
     expect(region(page, "Lineage")).to_contain_text("lookup crm/peer@1.peer")
 
 
@@ -413,7 +439,7 @@ def test_a_feature_group_shows_its_loads_and_why_it_is_not_served(page: Page, cl
     assert cluster.ask("GET", "/v1/groups/crm/visits@1/loads", key).json() == listed
     cluster.apply(json.dumps(group | {"online": False, "history": True}))
     sign_in(page, key)
-    page.goto("/#/group/crm/visits@1")
+    page.goto("/#/group/crm/visits@1?tab=ingestion")
     cells = [listed["loads"][0]["started"], "finished", "merge", "admin", MARKUP, "2 read, 1 written, 1 rejected"]
     expect(region(page, "Loads").get_by_role("cell")).to_contain_text(cells)
     expect(page.get_by_role("main")).to_contain_text("crm/visits@1 is offline-only")
@@ -425,7 +451,7 @@ def test_lineage_edges_connect_their_boxes_and_avoid_all_others(page: Page) -> N
     for seed, size in enumerate((1, 2, 3, 3, 5, 10)):
         lineage |= random_lineage(seed, size)
         with page.expect_response("**/lineage"):
-            page.goto(f"/#/source/shop/feed?seed={seed}")
+            page.goto(f"/#/source/shop/feed?tab=lineage&seed={seed}")
         edges = clear_edges(picture)
         expect(picture.locator(".self title")).to_have_text(lineage["name"])
         if (rest := picture.get_by_role("link", name="more…")).count():
@@ -474,7 +500,7 @@ features: [{{group: crm/orders@1, feature: total}}, {{group: crm/other@1, featur
 def test_aggregates_show_their_definition_only_to_their_project(page: Page, cluster: Cluster) -> None:
     cluster.apply(ORDERS)
     sign_in(page, key := cluster.key("crm", "reader"))
-    page.goto("/#/group/crm/orders@1")
+    page.goto("/#/group/crm/orders@1?tab=features")
     spread, table = ["stddev", "amount", "90m", "90s", f"label = '{MARKUP}'"], region(page, "Aggregates")
     cells = ["spread", *spread, "total", "count", "events", "lifetime", "–", "none"]
     cells += ["usual", "most_frequent limit 3, among the newest 20", "label", "7d", "6h", "none"]
@@ -484,6 +510,7 @@ def test_aggregates_show_their_definition_only_to_their_project(page: Page, clus
     expect(table).to_contain_text("event ID: order_id. Each key remembers its newest 2,000 IDs for 2d 1h.")
     table.get_by_role("link", name="spread").click()
     expect(region(page, "Aggregate").locator("dd")).to_have_text(spread)
+    open_tab(page, "Lineage")
     assert ("feature crm/orders@1.amount", "feature crm/orders@1.spread") in clear_edges(region(page, "Lineage"))
     assert cluster.ask("GET", "/v1/groups/crm/orders@1/lineage?feature=amount", key).json()["below"] == []
     press(page, "Sign out")

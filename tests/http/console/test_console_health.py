@@ -10,7 +10,7 @@ from playwright.sync_api import Locator, Page, expect
 import test_console
 from cluster import Cluster
 from data_faults import BRANDS, NOTES, STOCK, Shop
-from test_console import AXE, MARKUP, change, check_accessibility, press, region
+from test_console import AXE, MARKUP, change, check_accessibility, open_tab, press, region
 
 KINDS = ("stale", "failing", "drifting", "empty", "missing_rows", "quota")
 HEALTHY = "Your data is healthy"
@@ -101,6 +101,7 @@ def test_drift_leads_to_its_training_set_and_a_source_to_its_status(page: Page, 
         "view/p/v@1?against=p%2Fmay&show=features": drift,
         "source/p/feed": {"kind": "failing", "reason": "source", "group": "p/g@1", "source": "p/feed"},
         "group/p/g@1?show=loads": {"kind": "failing", "reason": "load", "group": "p/g@1"},
+        "view/p/v@1?show=statistics": {"kind": "deprecated", "reason": "overdue", "view": "p/v@1"},
         "cluster": {"kind": "quota", "reason": "mirrors", "project": ""},
     }
     report["problems"] = list(problems.values())
@@ -131,6 +132,7 @@ def test_each_fault_shows_on_the_overview_and_leads_to_its_cause(page: Page, clu
         ]:
             expect(follow(page, kind, owner, section)).to_contain_text(re.compile(cause))
             check_accessibility(page)
+        open_tab(page, "Ingestion")
         loads = ["failed price_range140 of 140 rows failed", "1 passed"]
         expect(region(page, "Loads").get_by_role("row")).to_contain_text(loads)
 

@@ -3,7 +3,6 @@
 import os
 import re
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from http.client import HTTPConnection
@@ -19,7 +18,7 @@ import test_console
 from cluster import Cluster
 from mock_server import serving
 from test_access import issuer
-from test_console import change, enter, press, region
+from test_console import change, enter, open_tab, press, region
 
 PREFIX = "/tools/stoa"
 browser = test_console.browser
@@ -119,14 +118,15 @@ def check_links(page: Page, proxy: Proxy, title: str) -> None:
 def test_deep_links_forms_snippets_and_tabs_work(page: Page, proxy: Proxy, key: str) -> None:
     sign_in(page, "#/feature/shop/products@1.units_28d", key)
     expect(region(page, "Example read")).to_contain_text(re.compile(r"units_28d\d+present"))
-    for language, program in (("curl", "sh"), ("Python", sys.executable)):
-        press(page, language)
-        code = region(page, "In your code").locator("pre").inner_text()
-        assert f"{proxy.url}/v1/" in code
-        assert b"present" in subprocess.check_output([program, "-c", code], env={**os.environ, "STOA_API_KEY": key})
+    code = region(page, "In your code").locator("pre")
+    assert f"{proxy.url}/v1/" in (curl := code.inner_text())
+    assert b"present" in subprocess.check_output(["sh", "-c", curl], env={**os.environ, "STOA_API_KEY": key})
+    press(page, "Java")
+    expect(code).to_contain_text(f'.discover("{proxy.url}/")')
     tag = f"tag{proxy.sends_header:d}"
     change(page, "Edit details", {"Tags": tag}, tag)
     check_links(page, proxy, "units_28d")
+    open_tab(page, "Lineage")
     region(page, "Lineage").get_by_role("link", name="shop/rank@1").click()
     check_links(page, proxy, "rank")
     for tab, title in {"Cluster": "Cluster", "Projects": "Projects", "Catalog": "Find", "API": "Try"}.items():

@@ -19,6 +19,7 @@ macro_rules! files {
 }
 
 const FILES: &[(&str, &str)] = files![
+    "address.js",
     "aggregates.js",
     "api.js",
     "base.css",
@@ -42,11 +43,13 @@ const FILES: &[(&str, &str)] = files![
     "icon.svg",
     "lineage-layout.js",
     "lineage.js",
+    "literals.js",
     "loading.js",
     "loads.js",
     "main.js",
     "new-view.js",
     "overview.js",
+    "owners.js",
     "pages.css",
     "parts.js",
     "pictures.css",
@@ -59,6 +62,7 @@ const FILES: &[(&str, &str)] = files![
     "sources.js",
     "statistics.css",
     "statistics.js",
+    "tabs.js",
     "yaml.js",
 ];
 
