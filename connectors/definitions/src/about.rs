@@ -22,8 +22,7 @@ pub(super) const OF_GROUPS: [&str; 2] = ["sources", "freshness"];
 pub(super) const OF_VIEWS: [&str; 1] = ["models"];
 pub(super) const OF_FEATURES: [&str; 3] = ["owner", "tags", "personal"];
 
-/// Parses a document's metadata. Returns `None` if it has errors, which go to `diagnostics`, or if its kind has no
-/// metadata.
+/// Parses a document's metadata. Returns `None` if it has none, or has errors, which go to `diagnostics`.
 pub(super) fn about(diagnostics: &mut Diagnostics<'_>, node: &Node, definition: &Definition) -> Option<About> {
     let DefinitionId::Of(subject) = definition.id() else { return None };
     let features = match (&subject, definition) {
@@ -38,7 +37,9 @@ pub(super) fn about(diagnostics: &mut Diagnostics<'_>, node: &Node, definition: 
     let owner = owner(&mut fields);
     let tags = texts(&mut fields, "tags", TAGS_MAX);
     let sources = texts(&mut fields, "sources", TAGS_MAX);
-    let models = texts(&mut fields, "models", MODELS_MAX);
+    // A document without metadata keeps what the catalog has, so only an empty list can remove the last model.
+    let clears_models = is_empty_list(&fields, "models");
+    let models = if clears_models { Some(Vec::new()) } else { texts(&mut fields, "models", MODELS_MAX) };
     let fresh_us = freshness(&mut fields);
     let deprecated = deprecated(&mut fields);
     let access = access(&mut fields);
@@ -58,7 +59,7 @@ pub(super) fn about(diagnostics: &mut Diagnostics<'_>, node: &Node, definition: 
         pool: pool?,
     };
     fields.checked("owner", about.check())?;
-    Some(about)
+    (clears_models || !about.is_empty()).then_some(about)
 }
 
 /// The `cluster` and `mirrors` of a project.
@@ -75,7 +76,7 @@ pub(super) fn location(
     let cluster = fields.text("cluster", "the cluster that accepts the project's writes, such as ranking")?;
     fields.checked("cluster", check_cluster_name(cluster))?;
     let mut location = LocationDefinition::new(&project.name, cluster);
-    if !matches!(fields.value("mirrors"), Some(Node { content: Content::List(items), .. }) if items.is_empty()) {
+    if !is_empty_list(&fields, "mirrors") {
         location.mirrors = texts(&mut fields, "mirrors", CLUSTERS_MAX)?;
     }
     location.mirrors.sort();
@@ -183,10 +184,11 @@ fn pool(fields: &mut Fields<'_, '_, '_>) -> Option<Option<String>> {
 
 /// Parses a list of principals. Unlike other lists, it may be empty, which means nobody.
 fn principals(fields: &mut Fields<'_, '_, '_>, name: &str) -> Option<Vec<String>> {
-    match fields.value(name) {
-        Some(Node { content: Content::List(items), .. }) if items.is_empty() => Some(Vec::new()),
-        _ => texts(fields, name, PRINCIPALS_MAX),
-    }
+    if is_empty_list(fields, name) { Some(Vec::new()) } else { texts(fields, name, PRINCIPALS_MAX) }
+}
+
+fn is_empty_list(fields: &Fields<'_, '_, '_>, name: &str) -> bool {
+    matches!(fields.value(name), Some(Node { content: Content::List(items), .. }) if items.is_empty())
 }
 
 fn deprecated(fields: &mut Fields<'_, '_, '_>) -> Option<Option<Deprecated>> {

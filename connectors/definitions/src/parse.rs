@@ -109,7 +109,7 @@ pub fn parse_admitted<E>(
             }
         };
         let Some(found) = definition(&mut diagnostics, &node) else { continue };
-        let metadata = about(&mut diagnostics, &node, &found).filter(|about| !about.is_empty());
+        let metadata = about(&mut diagnostics, &node, &found);
         let history = history(&mut diagnostics, &node, &found);
         let location = location(&mut diagnostics, &node, &found);
         extended.extend(found.subject().zip(extensions(&mut diagnostics, &node, &found)));

@@ -103,7 +103,7 @@ impl Catalog {
         let models = self.about(&subject_of_view(view)).map_or(&[][..], |about| &about.models);
         if !models.is_empty() {
             let (name, models) = (view.full_name(), name_list(models.iter().map(String::as_str)));
-            let message = format!("view {name} is read by models ({models}): remove them from its `models` first");
+            let message = format!("view {name} is read by models ({models}): apply it with `models: []` first");
             return reject(ErrorCode::Conflict, message);
         }
         Ok(self.remove_view(id))
