@@ -68,6 +68,7 @@ pub use admin::{
     nodes::ClusterMemory,
     sample::Sample,
     statistics::Statistics,
+    usage::Usage,
 };
 pub use cluster::client::Client;
 pub use cluster::connect::{credentials, credentials_or_ca};

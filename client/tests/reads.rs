@@ -7,6 +7,8 @@ mod support;
 
 #[path = "reads/chains.rs"]
 mod chains;
+#[path = "reads/deprecation.rs"]
+mod deprecation;
 #[path = "reads/fan_out.rs"]
 mod fan_out;
 #[path = "reads/lagging.rs"]

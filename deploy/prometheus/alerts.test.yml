@@ -942,6 +942,23 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'stoa_data_problems{job="stoa", instance="old", kind="deprecated", reason="overdue", project="shop", owner="ranking", view="shop/rank@1"}', values: _ 1 1 stale}
+      - {series: 'stoa_data_problems{job="stoa", instance="new", kind="deprecated", reason="overdue", project="shop", owner="ranking", view="shop/rank@1"}', values: _x4 1x90 stale}
+      - {series: 'stoa_data_problems{job="other", instance="a", kind="failing", reason="another"}', values: 1x100}
+    alert_rule_test:
+      - {alertname: StoaDeprecatedInUse, eval_time: 0m, exp_alerts: []}
+      - {alertname: StoaDeprecatedInUse, eval_time: 98m, exp_alerts: []}
+      - alertname: StoaDeprecatedInUse
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, project: shop, owner: ranking, view: shop/rank@1}
+            exp_annotations:
+              summary: shop/rank@1 is read after its removal date.
+              description: Run `stoa describe` for its readers. Move them and drop it, or postpone the date.
+              runbook: docs/operations/runbook.md#stoadeprecatedinuse
+
+  - interval: 1m
+    input_series:
       - {series: 'stoa_data_problems{job="stoa", instance="old", kind="drifting", project="shop", owner="ranking", view="shop/rank@1", group="shop/prices@1", feature="price"}', values: _ 1 1 stale}
       - {series: 'stoa_data_problems{job="stoa", instance="new", kind="drifting", project="shop", owner="ranking", view="shop/rank@1", group="shop/prices@1", feature="price"}', values: _x4 1x90 stale}
       - {series: 'stoa_data_problems{job="other", instance="a", kind="another"}', values: 1x100}

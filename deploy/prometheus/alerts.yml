@@ -496,6 +496,14 @@ groups:
           description: Run `stoa health` for the features. Ask their owner to grant them again, or drop the view.
           runbook: docs/operations/runbook.md#stoagrantrevoked
 
+      - alert: StoaDeprecatedInUse
+        expr: max without (instance, kind, reason) (max_over_time(stoa_data_problems{kind="deprecated", reason="overdue"}[2m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.view }}{{ $labels.group }} is read after its removal date."
+          description: Run `stoa describe` for its readers. Move them and drop it, or postpone the date.
+          runbook: docs/operations/runbook.md#stoadeprecatedinuse
+
       # The second part keeps the alert until a new metadata leader has compared the view.
       - alert: StoaViewDrifting
         expr: >-

@@ -9,13 +9,14 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use stoa_client::Droppable;
 use stoa_definitions::{
-    Applied, Delete, Input, REVIEW_DEADLINE, confirm_clusters, confirm_nodes, load_inputs, review_drop,
+    Applied, Delete, Dependents, Input, REVIEW_DEADLINE, confirm_clusters, confirm_nodes, load_inputs, review_drop,
 };
+use stoa_protocol::ErrorCode;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::Extended;
 
 use crate::connection::Connection;
-use crate::error::{invalid, of_admin, of_chain};
+use crate::error::{exception, invalid, of_admin, of_chain};
 
 /// Long enough to outlast an election.
 const DROP_DEADLINE: Duration = Duration::from_secs(10);
@@ -69,8 +70,15 @@ impl Catalog {
         Ok(((defined, unchanged, deleted, version.0, clusters, serde_json::json!(losses).to_string()), warnings))
     }
 
-    #[pyo3(signature = (kind, name, to = None))]
-    fn drop(&self, py: Python<'_>, kind: &str, name: String, to: Option<String>) -> PyResult<Vec<String>> {
+    #[pyo3(signature = (kind, name, to = None, if_unused = false))]
+    fn drop(
+        &self,
+        py: Python<'_>,
+        kind: &str,
+        name: String,
+        to: Option<String>,
+        if_unused: bool,
+    ) -> PyResult<Vec<String>> {
         let what = match (kind, to) {
             ("group", None) => Droppable::Group(name),
             ("view", None) => Droppable::View(name),
@@ -81,7 +89,16 @@ impl Catalog {
             _ => return Err(invalid(format!(r#"kind is {kind:?}; expected "group", "view", "source" or "grant""#))),
         };
         let Connection { client, engine } = self.0.get();
+        if if_unused && !matches!(what, Droppable::View(_) | Droppable::Group(_)) {
+            return Err(invalid("if_unused= applies only to a view or feature group"));
+        }
         let mut warnings = engine.wait(py, Box::pin(review_drop(client, &what, REVIEW_DEADLINE)))?.warnings;
+        let dependents = engine.wait(py, Box::pin(Dependents::of_drop(client, &what, REVIEW_DEADLINE)))?;
+        if let Some(objection) = dependents.objection().filter(|_| if_unused) {
+            return Err(exception("Conflict", Some(ErrorCode::Conflict), objection));
+        }
+        warnings.extend_from_slice(dependents.warnings());
+        warnings.extend(dependents.restart_warning().filter(|_| if_unused));
         engine.wait(py, Box::pin(stoa_client::Client::drop(client, &what, DROP_DEADLINE)))?.map_err(of_admin)?;
         self.confirm(py, &mut warnings)?;
         Ok(warnings)

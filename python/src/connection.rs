@@ -122,9 +122,10 @@ impl Connection {
     fn group(&self, py: Python<'_>, name: &str) -> PyResult<Group> {
         let opened_at = self.client.catalog_version();
         let group = self.engine.wait(py, self.client.group(name))?.map_err(of_write)?;
+        let deprecation = group.deprecation().map(|notice| format!("group {name} is {notice}"));
         // The Python handle follows the name itself, and converts its input again.
         let group = self.client.group_of(group.definition().clone()).with_checks(group.checker().checks());
-        Ok(Group { group: group.into(), engine: self.engine.clone().into(), opened_at })
+        Ok(Group { group: group.into(), engine: self.engine.clone().into(), opened_at, deprecation })
     }
 
     /// The `sources` of a feature group. Empty for a caller who has no role in its project.

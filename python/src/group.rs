@@ -28,6 +28,8 @@ pub struct Group {
     pub engine: ProcessLocal<Arc<Engine>>,
     /// The definition is at least as new as this version of the catalog.
     pub opened_at: MapVersion,
+    /// The warning, if it was deprecated then.
+    pub deprecation: Option<String>,
 }
 
 #[pymethods]
@@ -35,6 +37,10 @@ impl Group {
     /// As of when the group was opened.
     fn definition(&self) -> GroupDefinition {
         GroupDefinition::of(self.group.definition())
+    }
+
+    fn deprecation(&self) -> Option<&str> {
+        self.deprecation.as_deref()
     }
 
     fn keys(&self) -> Vec<(&str, String)> {

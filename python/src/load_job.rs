@@ -151,7 +151,12 @@ pub struct Finished {
 #[pyfunction]
 pub fn load_target(group: &Group, ticket: &[u8]) -> PyResult<Group> {
     let target = group.group.client().group_of(decode::<Ticket>("ticket", ticket)?.group().clone());
-    Ok(Group { group: target.into(), engine: group.engine.clone().into(), opened_at: group.opened_at })
+    Ok(Group {
+        group: target.into(),
+        engine: group.engine.clone().into(),
+        opened_at: group.opened_at,
+        deprecation: None,
+    })
 }
 
 #[pyclass]

@@ -93,8 +93,8 @@ impl Rebuild {
     }
 
     fn open(&self, definition: &FeatureGroup) -> Group {
-        let Group { group, engine, opened_at } = self.group.get();
+        let Group { group, engine, opened_at, .. } = self.group.get();
         let group = group.client().group_of(definition.clone());
-        Group { group: group.into(), engine: (**engine).clone().into(), opened_at: *opened_at }
+        Group { group: group.into(), engine: (**engine).clone().into(), opened_at: *opened_at, deprecation: None }
     }
 }

@@ -38,7 +38,7 @@ struct Driven {
 impl RowWriter {
     #[new]
     fn new(py: Python<'_>, group: Py<Group>, linger: f64, max_bytes: usize, timeout: f64) -> PyResult<Self> {
-        let (Group { group: opened, engine, opened_at }, mut options) = (group.get(), BufferOptions::default());
+        let (Group { group: opened, engine, opened_at, .. }, mut options) = (group.get(), BufferOptions::default());
         (options.linger, options.bytes_max, options.deadline) = (seconds(linger)?, max_bytes, seconds(timeout)?);
         let writer = engine.wait(py, async { opened.row_writer(&[], options) })?.map_err(of_write)?;
         let driven = Arc::new(Driven { writer, is_active: AtomicBool::new(false) }).into();

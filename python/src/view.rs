@@ -38,6 +38,11 @@ impl View {
         ViewDefinition::of(&self.engine.wait(py, self.view.fetch_tagged_definition())?.map_err(of_read)?)
     }
 
+    /// The warning, if the view is deprecated.
+    fn deprecation(&self) -> Option<String> {
+        self.view.deprecation().map(|notice| format!("view {} is {notice}", self.view.plan().name))
+    }
+
     fn keys(&self) -> Vec<(&str, String)> {
         self.view.plan().keys.iter().map(|key| (key.name.as_str(), key.ty.to_string())).collect()
     }

@@ -29,3 +29,4 @@ mod restore_steps;
 pub(crate) mod sample;
 pub(crate) mod sources;
 pub(crate) mod statistics;
+pub(crate) mod usage;

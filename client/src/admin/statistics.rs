@@ -19,7 +19,7 @@ use crate::cluster::client::{Client, OPEN_DEADLINE};
 use crate::error::{AdminError, admin_error};
 
 /// The timeout for each node.
-const NODE_LIMIT: Duration = Duration::from_secs(2);
+pub(super) const NODE_LIMIT: Duration = Duration::from_secs(2);
 
 /// The current statistics of a feature group or view.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

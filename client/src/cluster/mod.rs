@@ -13,6 +13,7 @@
 //! | `write_queues.rs` | Queues and permits that all writers of a client share |
 //! | `timeline.rs` | Detection of a cluster rebuild or rollback |
 //! | `locate.rs` | The other clusters of a federation |
+//! | `deprecations.rs` | Warnings about deprecated views and feature groups |
 //! | `older_nodes.rs` | Recognition of errors from nodes of earlier releases |
 
 pub(crate) mod bootstrap;
@@ -20,6 +21,7 @@ pub mod budget;
 pub mod client;
 pub(crate) mod clock;
 pub(crate) mod connect;
+pub(crate) mod deprecations;
 #[cfg(any(feature = "admin", feature = "stream"))]
 pub(crate) mod erasure_lists;
 pub(crate) mod exchange;

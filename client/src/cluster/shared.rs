@@ -18,6 +18,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::cluster::budget::{HEDGE_BURST, HedgeBudget};
 use crate::cluster::clock::ClusterClock;
+use crate::cluster::deprecations::DeprecationLog;
 use crate::cluster::exchange::{RequestParams, exchange};
 use crate::cluster::locate::Clusters;
 use crate::cluster::peers::{PeerFailure, Peers};
@@ -85,6 +86,7 @@ pub(crate) struct Common<T> {
     pub(crate) clusters: Clusters<T>,
     pub(crate) timelines: KnownTimelines,
     pub(crate) zone: CallerZone,
+    pub(crate) deprecations: DeprecationLog,
     salt: u64,
     routes: watch::Sender<Arc<Routes>>,
     nodes: Mutex<NodesState>,
@@ -167,6 +169,7 @@ impl<T: Transport> Shared<T> {
             next_request: AtomicU64::new(entropy.next_u64()),
             timelines: KnownTimelines::default(),
             zone,
+            deprecations: DeprecationLog::default(),
             nodes: Mutex::default(),
             leaders: Mutex::default(),
             write_timeout: WriteTimeout::default(),

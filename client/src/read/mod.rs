@@ -4,7 +4,7 @@
 //!
 //! | Files | Step |
 //! |---|---|
-//! | `open.rs`, `plan.rs`, `redefinition.rs` | Open a view, and follow it if it is redefined or moves |
+//! | `open.rs`, `plan.rs`, `redefinition.rs`, `deprecation.rs` | Open a view, and follow it if it is redefined, moves or is deprecated |
 //! | `rows.rs`, `inputs.rs` | Collect the caller's keys and request inputs |
 //! | `admission.rs`, `quota_slots.rs` | Reject or delay a read under overload or over a quota |
 //! | `split.rs`, `distinct.rs`, `multi_partition.rs` | Divide the keys into sub-requests |
@@ -15,6 +15,7 @@
 pub(crate) mod admission;
 pub mod answer;
 pub(crate) mod columnar;
+pub(crate) mod deprecation;
 pub(crate) mod distinct;
 pub(crate) mod group_rows;
 pub(crate) mod in_flight;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use stoa_env::Transport;
 use stoa_protocol::ErrorClass;
+use stoa_protocol::about::{DEPRECATED, FullName};
 use stoa_protocol::catalog::parse_full_name;
 use stoa_protocol::lookup::HIDDEN;
 use stoa_protocol::message::{Kind, ViewAnswer as ViewDefinition, ViewRequest};
@@ -15,20 +16,25 @@ use stoa_protocol::tagged::Tagged;
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
 use crate::error::{CallError, ReadError};
+use crate::read::deprecation::DeprecationWatch;
 use crate::read::plan::ViewPlan;
 use crate::read::view::View;
 
 impl<T: Transport> Client<T> {
     /// Opens a view by its full name, such as `shop/rank_products@1`. In a federation it reads from the cluster of its
-    /// project, and follows the project when that moves.
+    /// project, and follows the project when that moves. If the view is or becomes [deprecated](View::deprecation), the
+    /// client logs one warning.
     ///
     /// # Errors
     /// [`ReadError`] if the name is invalid, the view does not exist, or no node responds within [`OPEN_DEADLINE`].
     pub async fn view(&self, name: &str) -> Result<View<T>, ReadError> {
-        parse_full_name("the name of a view", name)?;
+        let full_name = FullName::parse("the name of a view", name)?;
         let client = Box::pin(self.find_view(name)).await.map_err(|error| view_not_opened(name, error))?;
         let definition = client.view_definition(name).await?;
-        client.open_view(&definition).await.map(View::following_name)
+        let (notice, version) = (definition.fields.value(DEPRECATED)?, client.catalog_version());
+        let mut view = client.open_view(&definition).await?.following_name();
+        view.deprecation = Some(DeprecationWatch::start(view.clone(), full_name, notice, version));
+        Ok(view)
     }
 
     /// The definition of a view in this cluster, for [`Client::view_of`].

@@ -25,6 +25,7 @@ pub struct Rows {
     nulls: Vec<bool>,
     rows: usize,
     pub(crate) inputs: Option<Box<Inputs>>,
+    pub(crate) is_preview: bool,
 }
 
 impl Rows {
@@ -36,12 +37,19 @@ impl Rows {
             nulls: Vec::new(),
             rows: 0,
             inputs: None,
+            is_preview: false,
         }
     }
 
     /// Like [`Rows::new`], with capacity for `rows` rows.
     pub fn with_capacity(columns: &[&str], rows: usize) -> Self {
         Self { values: Vec::with_capacity(columns.len() * rows.min(READ_ROWS_MAX)), ..Self::new(columns) }
+    }
+
+    /// Marks reads of these rows as made for a person to look at, so that the caller is not listed as a reader of the
+    /// view. Permissions, quotas and auditing apply as usual.
+    pub fn mark_as_preview(&mut self) {
+        self.is_preview = true;
     }
 
     /// Adds a row with one value for each column, in the order of [`Rows::new`]. It fails beyond [`READ_ROWS_MAX`]

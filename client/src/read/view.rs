@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_env::{BootTime, Peer, Transport, TransportError};
+use stoa_protocol::about::Deprecated;
 use stoa_protocol::frame::FramedBody;
 use stoa_protocol::limits::{DEADLINE_US_MAX, READ_DEADLINE_US_DEFAULT};
 use stoa_protocol::lookup::HIDDEN;
@@ -22,6 +23,7 @@ use crate::cluster::shared::{READS_MAX, peer_failure};
 use crate::error::{CallError, ReadError};
 use crate::read::admission::{Admission, Ticket, WaitOutcome};
 use crate::read::answer::ViewAnswer;
+use crate::read::deprecation::DeprecationWatch;
 use crate::read::in_flight::InFlight;
 use crate::read::multi_get::{Action, Hedging, MultiGet, RequestFailure};
 use crate::read::multi_partition::MultiPartitionGate;
@@ -95,6 +97,8 @@ pub struct View<T: Transport> {
     state: Arc<ViewState>,
     /// `None` if this handle stays with one definition.
     redefinition: Option<Arc<Redefinition<T>>>,
+    /// `None` unless it was opened by name.
+    pub(crate) deprecation: Option<Arc<DeprecationWatch>>,
 }
 
 /// What nodes do with a read whose view has been dropped.
@@ -126,6 +130,7 @@ struct Read<'a> {
     tls_failure: Option<Box<ErrorBody>>,
     /// `None` unless it has null keys or chained lookups.
     deferred: Option<Box<Deferred<'a>>>,
+    is_preview: bool,
 }
 
 impl Read<'_> {
@@ -143,7 +148,11 @@ impl Read<'_> {
 
 impl<T: Transport> Clone for View<T> {
     fn clone(&self) -> Self {
-        Self { redefinition: self.redefinition.clone(), ..self.bound(self.binding) }
+        Self {
+            redefinition: self.redefinition.clone(),
+            deprecation: self.deprecation.clone(),
+            ..self.bound(self.binding)
+        }
     }
 }
 
@@ -176,6 +185,7 @@ impl<T: Transport> View<T> {
             on_demand: None,
             state,
             redefinition: None,
+            deprecation: None,
         }
     }
 
@@ -192,7 +202,18 @@ impl<T: Transport> View<T> {
     pub(crate) fn bound(&self, binding: Binding) -> Self {
         let (inner, plan, state) = (self.inner.clone(), self.plan.clone(), self.state.clone());
         let (id_digits, visible, on_demand) = (self.id_digits.clone(), self.visible.clone(), self.on_demand.clone());
-        Self { inner, id: self.id, binding, id_digits, plan, visible, on_demand, state, redefinition: None }
+        Self {
+            inner,
+            id: self.id,
+            binding,
+            id_digits,
+            plan,
+            visible,
+            on_demand,
+            state,
+            redefinition: None,
+            deprecation: None,
+        }
     }
 
     /// The keys that a caller passes and the stored features that are returned, as of when the view was opened.
@@ -233,8 +254,17 @@ impl<T: Transport> View<T> {
     /// # Errors
     /// As for [`Client::view`].
     pub async fn fetch_tagged_definition(&self) -> Result<Tagged<ViewDefinition>, ReadError> {
-        let inner = self.redefinition.as_ref().and_then(|of| of.client()).unwrap_or_else(|| self.inner.clone());
-        Client { inner }.view_definition(&self.plan.name).await
+        self.current_client().view_definition(&self.plan.name).await
+    }
+
+    /// The deprecation notice of a view from [`Client::view`]. It follows the catalog within about five minutes.
+    pub fn deprecation(&self) -> Option<Deprecated> {
+        self.deprecation.as_ref()?.notice()
+    }
+
+    /// A client of the cluster that serves reads now.
+    pub(crate) fn current_client(&self) -> Client<T> {
+        Client { inner: self.redefinition.as_ref().and_then(|of| of.client()).unwrap_or_else(|| self.inner.clone()) }
     }
 
     /// Reads the features of these rows. It returns by the deadline, and values that no replica has delivered by then
@@ -316,7 +346,16 @@ impl<T: Transport> View<T> {
             _ => None,
         };
         let gate = gate.filter(|gate| gate.is_allowed(started));
-        let mut read = Read { options, started, routes, ticket, gate, tls_failure: None, deferred: None };
+        let mut read = Read {
+            options,
+            started,
+            routes,
+            ticket,
+            gate,
+            tls_failure: None,
+            deferred: None,
+            is_preview: rows.is_preview,
+        };
         let (mut split, mut machine);
         let now = loop {
             split = if rows.has_nulls() || self.plan.is_chained() {
@@ -510,6 +549,7 @@ impl<T: Transport> View<T> {
         let mut hints = ReadHints::default();
         hints.is_later_round = read.deferred.is_some() && sub_requests.iter().any(is_chained);
         hints.avoids_cold = machine.avoids_cold(request);
+        hints.is_preview = read.is_preview;
         // Nodes of earlier releases parse `+71` as 71, and ignore the binding.
         let mark = if self.binding == Binding::Catalog { "#+" } else { "#" };
         hints.put_caller(&self.inner.shared.caller.borrow(), mark, &self.id_digits, body.out());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_env::Transport;
-use stoa_protocol::catalog::parse_full_name;
+use stoa_protocol::about::{DEPRECATED, Deprecated, FullName, Subject};
 use stoa_protocol::checks::{Checker, GROUP_CHECKS};
 use stoa_protocol::message::{GroupRequest, Kind, SessionSequence, WriteAnswer, WriteRequest};
 use stoa_protocol::tagged::Tagged;
@@ -51,6 +51,7 @@ pub struct Group<T: Transport> {
     pub(crate) checker: Arc<Checker>,
     /// Whether its writers look the name up again when the ID is gone.
     pub(crate) follows_name: bool,
+    deprecation: Option<Arc<Deprecated>>,
 }
 
 impl<T: Transport> Clone for Group<T> {
@@ -60,6 +61,7 @@ impl<T: Transport> Clone for Group<T> {
             definition: self.definition.clone(),
             checker: self.checker.clone(),
             follows_name: self.follows_name,
+            deprecation: self.deprecation.clone(),
         }
     }
 }
@@ -71,6 +73,7 @@ impl<T: Transport> Group<T> {
             definition: Arc::new(definition),
             checker: Arc::default(),
             follows_name: false,
+            deprecation: None,
         }
     }
 
@@ -86,6 +89,11 @@ impl<T: Transport> Group<T> {
     /// The group's definition.
     pub fn definition(&self) -> &FeatureGroup {
         &self.definition
+    }
+
+    /// The deprecation notice of a feature group from [`Client::group`], as of when it was opened.
+    pub fn deprecation(&self) -> Option<&Deprecated> {
+        self.deprecation.as_deref()
     }
 
     /// Opens the feature group that has this name now. Writes that cannot follow the name fail with
@@ -110,13 +118,14 @@ impl<T: Transport> Group<T> {
 
 impl<T: Transport> Client<T> {
     /// Opens a feature group for writing by its full name, such as `shop/product_activity@1`. In a federation, call
-    /// this on [`Client::for_project`].
+    /// this on [`Client::for_project`]. If it is deprecated, the client logs one warning.
     ///
     /// # Errors
     /// [`WriteError`] if the name is invalid, the feature group does not exist, or no node responds within
     /// [`OPEN_DEADLINE`].
     pub async fn group(&self, name: &str) -> Result<Group<T>, WriteError> {
-        let (project, short, version) = parse_full_name("the name of a feature group", name)?;
+        let full_name = FullName::parse("the name of a feature group", name)?;
+        let FullName { project, name: short, version } = full_name.clone();
         let request = GroupRequest { project, name: short, version };
         let Tagged::<FeatureGroup> { message: definition, fields } =
             self.fetch(Kind::Group, &request).await.map_err(|error| match error.class() {
@@ -125,7 +134,11 @@ impl<T: Transport> Client<T> {
             })?;
         self.wait_for_sets(std::slice::from_ref(&definition)).await;
         let checks = fields.value(GROUP_CHECKS)?.unwrap_or_default();
-        Ok(Group::new(self.clone(), definition).with_checks(&checks).following_name())
+        let deprecation = fields.value(DEPRECATED)?.map(Arc::new);
+        if let Some(notice) = &deprecation {
+            self.inner.shared.deprecations.warn_once(Subject::Group(full_name), notice);
+        }
+        Ok(Group { deprecation, ..Group::new(self.clone(), definition).with_checks(&checks).following_name() })
     }
 
     /// Opens a feature group from its definition, without a request to the cluster. Its writers do not follow its name.

@@ -202,6 +202,17 @@ impl Changes {
         })
     }
 
+    /// The views and feature groups that are deleted.
+    pub(crate) fn deleted_views_and_groups(&self) -> Vec<Subject> {
+        let deleted = self.pairs.iter().filter(|(_, pair)| pair.is_deleted() && !pair.is_new());
+        deleted
+            .filter_map(|(id, _)| match id {
+                DefinitionId::Of(subject @ (Subject::View(_) | Subject::Group(_))) => Some(subject.clone()),
+                _ => None,
+            })
+            .collect()
+    }
+
     /// The views that are created or changed.
     pub(crate) fn changed_views(&self) -> impl Iterator<Item = (&DefinitionId, &ViewDefinition)> {
         let changed = self.pairs.iter().filter(|(_, pair)| !pair.is_unchanged());

@@ -1,5 +1,5 @@
-//! Asks the cluster what a change does to access. A failed review does not stop the change, which may be the remedy for
-//! an incident, so the failure becomes a warning.
+//! Asks the cluster what a change does to access and to readers. A failed review does not stop the change, which may be
+//! the remedy for an incident, so the failure becomes a warning.
 
 use std::time::Duration;
 
@@ -8,16 +8,26 @@ use stoa_env::Transport;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::ChangeRequest;
-use stoa_protocol::review::{Review, ReviewRequest, ReviewedChange};
+use stoa_protocol::review::{Review, ReviewRequest, ReviewedChange, WARNINGS_MAX};
 
-use crate::Changes;
+use crate::{Changes, Dependents};
 
 /// Long enough for a leader election.
 pub const REVIEW_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Warnings about the views that lose a grant or that the caller may not read, and about grants and `personal` marks
-/// that have no effect. Call it before the changes are applied.
+/// Warnings about the views that lose a grant or that the caller may not read, about grants and `personal` marks that
+/// have no effect, and about the [`Dependents`] of what is deleted. Call it before the changes are applied.
 pub async fn review_changes(client: &Client<impl Transport>, changes: &Changes, deadline: Duration) -> Vec<String> {
+    let mut warnings = review_access(client, changes, deadline).await;
+    let dependents = Dependents::of_all(client, &changes.deleted_views_and_groups(), deadline).await;
+    let mut found = dependents.iter().flat_map(Dependents::warnings);
+    warnings.extend(found.by_ref().take(WARNINGS_MAX).cloned());
+    let more = found.count();
+    warnings.extend((more > 0).then(|| format!("{more} more warnings are about the use of deleted definitions")));
+    warnings
+}
+
+async fn review_access(client: &Client<impl Transport>, changes: &Changes, deadline: Duration) -> Vec<String> {
     let (subjects, mut request) =
         (Vec::from_iter(changes.wanted().iter().filter_map(marked)), changes.request_extended());
     // The cluster applies the change to a copy of its catalog, which is wasted on one that cannot affect access.

@@ -10,6 +10,7 @@ use crate::model::quota::Quota;
 use crate::topology::map::SHARED_POOL;
 use crate::values::text;
 use crate::wire::codec::{DecodeError, Wire, check_name};
+use crate::wire::tagged::Tag;
 
 /// Maximum size of an owner, source or model name.
 pub const ABOUT_TEXT_BYTES_MAX: usize = 256;
@@ -19,6 +20,8 @@ pub const TAG_BYTES_MAX: usize = 64;
 pub const TAGS_MAX: usize = 32;
 /// Maximum number of models listed for one view.
 pub const MODELS_MAX: usize = 256;
+/// In a `View` or `Group` response, the deprecation notice of that view or feature group.
+pub const DEPRECATED: Tag<Deprecated> = Tag::new(194);
 
 /// Names one version of a feature group or view: `project/name@version`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -95,6 +98,13 @@ pub struct Deprecated {
     pub instead: String,
 }
 crate::wire_struct!(Deprecated { on, instead });
+
+impl Deprecated {
+    /// The warning for those who use `subject`.
+    pub fn warning(&self, subject: &Subject) -> String {
+        format!("{subject} is {self}")
+    }
+}
 
 impl fmt::Display for Deprecated {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

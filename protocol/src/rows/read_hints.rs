@@ -1,4 +1,4 @@
-//! Hints that affect when and where a read is served, but never its result.
+//! Hints that affect when and where a read is served and how it is counted, but never its result.
 //!
 //! A read request has no spare field. The hints are therefore the number of zeros before the view ID in its
 //! [`Caller`], as in `shop#0071`. Nodes of earlier releases parse the same ID, and ignore them.
@@ -19,6 +19,9 @@ pub struct ReadHints {
     /// The client has another replica to ask. A replica that would read from its snapshot files responds with
     /// [`cold_replica`] instead.
     pub avoids_cold: bool,
+    /// A person is looking at the values, so the caller is not listed as a reader. Permissions, quotas and auditing
+    /// apply as usual.
+    pub is_preview: bool,
 }
 
 impl ReadHints {
@@ -27,12 +30,14 @@ impl ReadHints {
         let digits = caller.project.rsplit_once('#').map_or("", |(_, view)| view.trim_start_matches('+'));
         // The last digit always belongs to the ID.
         let zeros = digits.bytes().take(digits.len().saturating_sub(1)).take_while(|digit| *digit == b'0').count();
-        Self { is_later_round: zeros & 1 != 0, avoids_cold: zeros & 2 != 0 }
+        Self { is_later_round: zeros & 1 != 0, avoids_cold: zeros & 2 != 0, is_preview: zeros & 4 != 0 }
     }
 
     /// Appends the encoding of `caller` with these hints. `mark` is `#` or `#+`, and `view` is the ID in decimal.
     pub fn put_caller(self, caller: &Caller, mark: &str, view: &str, out: &mut Vec<u8>) {
-        let zeros = &"000"[..usize::from(self.is_later_round) + 2 * usize::from(self.avoids_cold)];
+        let count =
+            usize::from(self.is_later_round) + 2 * usize::from(self.avoids_cold) + 4 * usize::from(self.is_preview);
+        let zeros = &"0000000"[..count];
         let parts = [caller.project.as_str(), mark, zeros, view];
         (parts.iter().map(|part| part.len()).sum::<usize>() as u32).put(out);
         parts.iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
@@ -58,8 +63,9 @@ mod tests {
     #[test]
     fn hints_reach_the_node_and_leave_the_view_unchanged() {
         let caller = Caller { project: "shop".into(), principal: "ranker".into() };
-        for (bits, mark, id) in (0..4).flat_map(|bits| [(bits, "#", 0), (bits, "#+", 0), (bits, "#+", 700)]) {
-            let (hints, mut out) = (ReadHints { is_later_round: bits & 1 != 0, avoids_cold: bits > 1 }, Vec::new());
+        for (bits, mark, id) in (0..8).flat_map(|bits| [(bits, "#", 0), (bits, "#+", 0), (bits, "#+", 700)]) {
+            let [is_later_round, avoids_cold, is_preview] = [1, 2, 4].map(|bit| bits & bit != 0);
+            let (hints, mut out) = (ReadHints { is_later_round, avoids_cold, is_preview }, Vec::new());
             hints.put_caller(&caller, mark, &id.to_string(), &mut out);
             let received = Caller::from_bytes(&out).unwrap();
             assert_eq!(ReadHints::of(&received), hints, "{received:?}");

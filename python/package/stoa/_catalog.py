@@ -41,11 +41,11 @@ def apply(link: Link, definitions: _Nested, *, delete: bool) -> Applied:
     return Applied(defined, unchanged, deleted, version, tuple(unconfirmed), losses)
 
 
-def drop(link: Link, kind: str, name: str, to: str | None = None) -> None:
+def drop(link: Link, kind: str, name: str, to: str | None = None, *, if_unused: bool = False) -> None:
     if kind == "training-set":
         link.for_project(name).drop_training_set(name)
     else:
-        _warn(_native.Catalog(link.connection()).drop(kind, name, to))
+        _warn(_native.Catalog(link.connection()).drop(kind, name, to, if_unused))
 
 
 def _request(link: Link, definitions: _Nested, *, delete: bool) -> dict[str, Any]:

@@ -88,12 +88,16 @@ class Client:
     def view(self, name: str | FeatureView) -> View:
         """Opens a feature view, such as `shop/rank@1`. This contacts the cluster, so reuse the result."""
         name = name if isinstance(name, str) else name.full_name
-        return View(self._link, name, methodcaller("view", name))
+        view = View(self._link, name, methodcaller("view", name))
+        self._link.warn_deprecated(view._open().deprecation())
+        return view
 
     def group(self, name: str | FeatureGroup) -> Group:
         """Opens a feature group, such as `shop/products@1`."""
         name = name if isinstance(name, str) else name.full_name
-        return Group(self._link, name, partial(_open_group, name))
+        group = Group(self._link, name, partial(_open_group, name))
+        self._link.warn_deprecated(group._open().deprecation())
+        return group
 
     def apply(self, *definitions: Definitions | Iterable[Definitions], delete: bool = False) -> Applied:
         """Applies definitions atomically. Accepts objects, YAML strings, .yaml and .py files, and directories.
@@ -111,13 +115,23 @@ class Client:
         """Lists the catalog objects of one kind that this client is allowed to see."""
         return [item["name"] for item in json.loads(self._run(["list", "--json", f"--kind={kind}"], {}))]
 
-    def drop(self, kind: Literal["group", "view", "source", "grant"], name: str, *, to: str | None = None) -> None:
-        """Drops a view, a source, or a feature group and its rows. Fails while anything still uses it.
+    def drop(
+        self,
+        kind: Literal["group", "view", "source", "grant"],
+        name: str,
+        *,
+        to: str | None = None,
+        if_unused: bool = False,
+    ) -> None:
+        """Drops a view, a source, or a feature group and its rows. Fails while other definitions depend on it.
+
+        Warnings name the recent readers of a view or feature group, and the training sets that are dropped with a
+        view. With `if_unused`, it raises `Conflict` instead and drops nothing.
 
         For a grant, pass the feature group and the project `to` that holds it. That project's views of the feature
         group stay, and their reads fail until it is granted again. A warning names each.
         """
-        _catalog.drop(self._link, kind, name, to)
+        _catalog.drop(self._link, kind, name, to, if_unused=if_unused)
 
     def forget(
         self,

@@ -4,6 +4,7 @@ import math
 import os
 import threading
 import time
+import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -13,6 +14,7 @@ from weakref import WeakKeyDictionary
 
 from . import _native
 from ._settings import Settings
+from ._terminal import escape_line
 from .errors import InvalidInput, NotFound, StoaError
 
 # For this long after a write, reads lower their staleness bound to include it. Healthy replicas lag by only
@@ -39,6 +41,7 @@ class Link:
         self._written = -math.inf
         self._written_to: dict[str, float] = {}
         self._processes: dict[int, _ProcessState] = {}
+        self._deprecations: set[str] = set()
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Link, (self.settings,)
@@ -62,6 +65,12 @@ class Link:
     def set_token(self, token: str) -> None:
         self.settings = replace(self.settings, token=token, api_key=None)
         self.connection().set_token(token)
+
+    def warn_deprecated(self, message: str | None) -> None:
+        """Warns the caller of the calling function, once per message. A `DeprecationWarning` would be hidden."""
+        if message and message not in self._deprecations:
+            self._deprecations.add(message)
+            warnings.warn(escape_line(message), FutureWarning, stacklevel=3)
 
     def note_write(self, group: str = "") -> None:
         """Without a feature group's full name, the write may have changed any project."""

@@ -32,6 +32,8 @@ class View(Handle[_native.View]):
 
     If the view is dropped and defined again with the same keys and features, reads follow the new definition. With
     other keys or features they raise `NotFound`: open the view again.
+
+    If the view is or becomes deprecated, its client issues one `FutureWarning`.
     """
 
     @property
@@ -61,6 +63,8 @@ class View(Handle[_native.View]):
         partial: give values that time out the status `unavailable` instead of raising `Unavailable`.
         """
         native = self._open()
+        if deprecation := native.deprecation():
+            self._link.warn_deprecated(deprecation)
         ready = native.ready_keys(keys)
         request = None if inputs is None and now is None else self._request(keys, inputs, now)
         found = native.get(ready or key_lists(keys, self.keys), timeout, self._link.freshness(max_age), request)
@@ -78,6 +82,8 @@ class View(Handle[_native.View]):
     ) -> Answer:
         """The asyncio version of `get`. Cancelling it aborts the read."""
         native = self._link.process_state().opened.get(self) or await asyncio.to_thread(self._open)
+        if deprecation := native.deprecation():
+            self._link.warn_deprecated(deprecation)
         loop = asyncio.get_running_loop()
         reads = _reads.get(id(loop)) or _reads.setdefault(id(loop), _Reads(loop))
         request = None if inputs is None and now is None else self._request(keys, inputs, now)

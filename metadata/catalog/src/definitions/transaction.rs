@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use stoa_planted::planted;
-use stoa_protocol::about::{About, DefinitionId, Subject};
+use stoa_protocol::about::{About, DefinitionId, Deprecated, Subject};
 use stoa_protocol::catalog::{Definition, FeatureView, GrantDefinition};
 use stoa_protocol::change::ChangeRequest;
 use stoa_protocol::extension::{ExtensionMap, Extensions};
@@ -82,6 +82,16 @@ impl Catalog {
     /// The annotations of a subject, if it has any.
     pub fn about(&self, subject: &Subject) -> Option<&About> {
         self.annotations.get(subject).map(AsRef::as_ref)
+    }
+
+    /// The deprecation notice of a subject, if it has one.
+    pub fn deprecation(&self, subject: &Subject) -> Option<&Deprecated> {
+        self.about(subject)?.deprecated.as_ref()
+    }
+
+    /// All deprecated subjects, each with its notice.
+    pub fn deprecations(&self) -> impl Iterator<Item = (&Subject, &Deprecated)> {
+        self.annotations.values().filter_map(|about| Some((&about.subject, about.deprecated.as_ref()?)))
     }
 
     /// Applies a transaction. After an error it may be partly applied, so the caller must work on a copy.

@@ -21,12 +21,14 @@ pub mod kind {
     pub const QUOTA: &str = "quota";
     /// Erased values are still in files after their deadline.
     pub const ERASURE: &str = "erasure";
+    /// A view or feature group is read after its removal date. In a notice, it is deprecated.
+    pub const DEPRECATED: &str = "deprecated";
     /// A `personal` mark does not protect its feature. This is the kind of a notice, and never of a problem.
     pub const PERSONAL: &str = "personal";
     /// Keys forget event IDs that their windows need. It is the kind of a notice, and a reason of [`FAILING`].
     pub const EVENT_IDS: &str = "event_ids";
     /// Every kind of problem.
-    pub const ALL: &[&str] = &[STALE, FAILING, DRIFTING, EMPTY, MISSING_ROWS, QUOTA, ERASURE];
+    pub const ALL: &[&str] = &[STALE, FAILING, DRIFTING, EMPTY, MISSING_ROWS, QUOTA, ERASURE, DEPRECATED];
 }
 
 /// Maximum number of entries in each list of a report, so that the report fits one frame.
@@ -48,7 +50,8 @@ pub struct DataHealth {
     pub freshness: Vec<Freshness>,
     /// Also only in the report on one feature group or view.
     pub coverage: Vec<Coverage>,
-    /// Definitions that probably do not do what their author expects. They do not make the data unhealthy.
+    /// Definitions that are deprecated, or probably do not do what their author expects. They do not make the data
+    /// unhealthy.
     pub notices: Vec<Problem>,
 }
 

@@ -2,13 +2,18 @@
 
 use std::time::Duration;
 
+use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
+use stoa_client::Client;
 use stoa_client::drops::Droppable;
-use stoa_definitions::{Loss, REVIEW_DEADLINE, review_drop};
+use stoa_definitions::{Dependents, Loss, REVIEW_DEADLINE, review_drop};
+use stoa_env::QuicTransport;
+use stoa_protocol::about::{DefinitionId, FullName, Subject};
+use stoa_protocol::change::ChangeRequest;
 use stoa_runtime::cli::Connect;
 
 use crate::common::confirm::{confirm, confirm_clusters};
-use crate::common::terminal::{note, print_line};
+use crate::common::terminal::{agrees, is_interactive, note, print_line};
 use crate::definitions::require_confirmation::RequireConfirmation;
 
 /// The deadline of the catalog change.
@@ -16,13 +21,15 @@ const DROP_DEADLINE: Duration = Duration::from_secs(10);
 
 const EXAMPLES: &str = "Examples:
   stoa drop view shop/rank_products@1
+  stoa drop view shop/rank_products@1 --if-unused
   stoa drop group shop/household_activity@1
   stoa drop source shop/prices
   stoa drop training-set shop/march
   stoa drop grant customers/household_profile@1 --to shop";
 
-/// Remove a view, feature group, source, grant or training set from the catalog. If a view or feature group is still in
-/// use, the command fails and lists its readers.
+/// Remove a view, feature group, source, grant or training set from the catalog. It fails if other definitions
+/// depend on it. For a view or feature group with recent readers or named training sets, it names them and, in a
+/// terminal, asks first.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct DropCommand {
@@ -32,10 +39,16 @@ pub struct DropCommand {
 
 #[derive(Debug, Subcommand)]
 enum Target {
-    /// Drop a version of a view and its named training sets. Clients that have it open can continue to read until its name is reused.
+    /// Drop a version of a view and its named training sets. HTTP and Java callers fail at once. Rust and Python clients
+    /// that have it open can continue to read until its name is reused.
     View {
         /// Feature view, as PROJECT/NAME@VERSION.
         name: String,
+        /// Show its recent readers and training sets, and drop nothing.
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        in_use: InUse,
         #[command(flatten)]
         confirmation: RequireConfirmation,
         #[command(flatten)]
@@ -46,9 +59,11 @@ enum Target {
     Group {
         /// Feature group, as PROJECT/NAME@VERSION.
         name: String,
-        /// Show how many rows would be deleted, and drop nothing.
+        /// Show its recent readers and how many rows would be deleted, and drop nothing.
         #[arg(long)]
         dry_run: bool,
+        #[command(flatten)]
+        in_use: InUse,
         #[command(flatten)]
         confirmation: RequireConfirmation,
         #[command(flatten)]
@@ -91,13 +106,28 @@ enum Target {
     },
 }
 
+/// What to do if a view or feature group has dependents.
+#[derive(Debug, Clone, Copy, Default, Args)]
+struct InUse {
+    /// Fail if it was read in the last 8 days or has named training sets, or if that cannot be checked.
+    #[arg(long)]
+    if_unused: bool,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
+}
+
 impl DropCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
+        let in_use = match self.what {
+            Target::View { in_use, .. } | Target::Group { in_use, .. } => in_use,
+            _ => InUse::default(),
+        };
         let (connect, confirmation, dry_run, what, label) = match self.what {
-            Target::View { name, confirmation, connect } => {
-                (connect, confirmation, false, Droppable::View(name.clone()), format!("view {name}"))
+            Target::View { name, dry_run, confirmation, connect, .. } => {
+                (connect, confirmation, dry_run, Droppable::View(name.clone()), format!("view {name}"))
             }
-            Target::Group { name, dry_run, confirmation, connect } => {
+            Target::Group { name, dry_run, confirmation, connect, .. } => {
                 (connect, confirmation, dry_run, Droppable::Group(name.clone()), format!("group {name}"))
             }
             Target::Source { name, dry_run, confirmation, connect } => {
@@ -116,6 +146,19 @@ impl DropCommand {
             }
         };
         let client = connect.client().await?;
+        let dependents = Dependents::of_drop(&client, &what, REVIEW_DEADLINE).await;
+        if let Some(objection) = dependents.objection().filter(|_| in_use.if_unused) {
+            bail!(objection);
+        }
+        warn(dependents.warnings());
+        warn(dependents.restart_warning().filter(|_| in_use.if_unused || dry_run).as_slice());
+        let asks = !dependents.warnings().is_empty() && !dry_run && !in_use.yes && is_interactive();
+        if let Droppable::View(name) = &what
+            && (dry_run || asks)
+        {
+            check_view_drop(&client, name).await?;
+        }
+        ensure!(!asks || agrees(&format!("Drop {label}?"))?, "nothing was dropped");
         let loss = Loss::of_drop(&client, &what).await;
         if dry_run && loss.is_none() {
             warn(&client.review_drop(&what, DROP_DEADLINE).await?.warnings);
@@ -139,6 +182,14 @@ impl DropCommand {
         }
         Ok(confirmation.exit_status(&nodes, clusters.as_deref()))
     }
+}
+
+/// Fails if the cluster would refuse to drop a view.
+async fn check_view_drop(client: &Client<QuicTransport>, name: &str) -> anyhow::Result<()> {
+    let id = DefinitionId::Of(Subject::View(FullName::parse("the name of a view", name)?));
+    let planned = client.plan(&ChangeRequest { definitions: Vec::new(), gone: vec![id], seen: Vec::new() }).await?;
+    ensure!(planned.gone > 0, "there is no view {name}");
+    Ok(())
 }
 
 fn warn(warnings: &[String]) {

@@ -56,7 +56,7 @@ impl Maintenance {
         let federation = FederationEndpoint::new(metadata, reads);
         let recovery = Recovery::new(metadata);
         let health = Health::new(metadata, &writes.memory, &federation, &recovery);
-        let data_health = DataHealthMonitor::new(metadata, writes, &federation);
+        let data_health = DataHealthMonitor::new(metadata, writes, &reads.access.gate.readers, &federation);
         let telemetry = Telemetry {
             ctx: metadata.ctx.clone(),
             table: metadata.table.clone(),

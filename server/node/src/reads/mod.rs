@@ -35,7 +35,7 @@ use crate::replicas::{ClusterTime, ReplicaTable, Replicas};
 /// Serves multi-gets at the requested consistency level, and samples of the stored rows.
 pub(crate) struct Reads {
     ctx: Arc<NodeContext>,
-    access: Arc<Access>,
+    pub access: Arc<Access>,
     table: Arc<ReplicaTable>,
     clock: Arc<ClusterTime>,
     replicas: Arc<Replicas>,

@@ -148,6 +148,9 @@ impl ApiCaller {
 
     /// Reads a view. If a node knows that it was replaced, waits until this node does too.
     pub async fn get(&self, open: &OpenView, rows: &Rows, options: &ReadOptions) -> Result<ViewAnswer, Problem> {
+        if let Some(deprecation) = &open.deprecation {
+            self.context.deprecation.get_or_init(|| deprecation.clone());
+        }
         let result = open.view.get_stored(rows, options).await;
         if let Err(ReadError::Rejected { error, .. }) = &result
             && error.code == ErrorCode::NotFound

@@ -17,6 +17,7 @@ use super::admission::offload::Offload;
 use super::admission::{RequestMemory, Work};
 use super::auth::{self, Identity};
 use super::connections::Connection;
+use super::deprecation::DeprecationHeaders;
 use super::problem::Problem;
 use super::{ServerState, lock, rondb};
 
@@ -54,6 +55,8 @@ pub(super) struct RequestContext {
     pub uri: Uri,
     /// The route pattern. It is set once a request is authenticated.
     pub route: OnceLock<MatchedPath>,
+    /// The notice of the first deprecated view or feature group that the request reads or writes.
+    pub deprecation: OnceLock<DeprecationHeaders>,
     pub received_at: BootTime,
     pub memory: RequestMemory,
     pub offload: Offload,
@@ -80,6 +83,7 @@ impl RequestContext {
             principal,
             uri,
             route: OnceLock::new(),
+            deprecation: OnceLock::new(),
             received_at: RealClock.boot(),
             memory: RequestMemory::default(),
             offload: Offload::default(),

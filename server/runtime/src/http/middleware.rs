@@ -109,6 +109,9 @@ impl Middleware {
             response = Box::pin(response::hold_memory(&context, response)).await;
         }
         self.set_default_headers(response.headers_mut());
+        if let Some(deprecation) = context.deprecation.get() {
+            deprecation.add_to(response.headers_mut());
+        }
         if context.connection.is_refused() {
             set(response.headers_mut(), header::CONNECTION, "close");
         }

@@ -26,6 +26,7 @@ mod body;
 mod connections;
 mod console;
 mod context;
+mod deprecation;
 mod extract;
 mod health;
 mod listen;

@@ -1,4 +1,4 @@
-//! Compresses large responses, and charges them to their tenant until the caller has read them.
+//! Compresses large responses, charges them to their tenant until the caller has read them, and encodes header values.
 
 use std::io::Write;
 use std::time::Duration;
@@ -7,6 +7,7 @@ use axum::body::{Body, Bytes};
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
 use stoa_node::admission::Permit;
+use stoa_protocol::escape;
 use stoa_protocol::interrupt::Interrupt;
 
 use super::context::RequestContext;
@@ -39,6 +40,15 @@ pub(super) async fn hold_memory(context: &RequestContext, response: Response) ->
         return context.refuse(problem);
     }
     Response::from_parts(parts, Bytes::from_owner(ReservedBytes { bytes, _permits: context.memory.take() }).into())
+}
+
+/// Users' text as a header value: percent-encoded UTF-8. `+` is encoded too, because many decoders read it as a space.
+pub(super) fn text_header(text: &str) -> String {
+    let encode = |byte: u8| match byte {
+        b' '..=b'~' if !b"%+".contains(&byte) => char::from(byte).to_string(),
+        _ => format!("%{byte:02X}"),
+    };
+    escape::line(text).bytes().map(encode).collect()
 }
 
 async fn whole(body: Body) -> Bytes {

@@ -25,7 +25,8 @@ pub struct DataHealthReport {
     evaluated_us: i64,
     /// Up to 1,000, errors first.
     problems: Vec<DataProblem>,
-    /// Up to 1,000 `personal` marks that do not protect their features. They do not affect `status`.
+    /// Up to 1,000 remarks that do not affect `status`, such as deprecated definitions, and `personal` marks that do not
+    /// protect their features.
     notices: Vec<DataProblem>,
     /// The number of problems of each kind, including those that are not listed.
     totals: BTreeMap<String, u64>,
@@ -41,7 +42,7 @@ pub struct DataHealthReport {
 
 #[derive(Debug, Serialize, ToSchema)]
 struct DataProblem {
-    /// `stale`, `failing`, `drifting`, `empty`, `missing_rows`, `quota` or `erasure`, and `personal` in a notice.
+    /// `stale`, `failing`, `drifting`, `empty`, `missing_rows`, `quota`, `erasure` or `deprecated`, and `personal` in a notice.
     kind: String,
     /// Subdivides the kind.
     reason: String,

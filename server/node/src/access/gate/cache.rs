@@ -99,6 +99,8 @@ struct Authorization {
     /// Set if a feature group serves no reads. Scans and change streams stay allowed, for archivers and refills.
     unserved: Option<ErrorBody>,
     meter: Arc<Meter>,
+    /// Whether the caller has asked not to be listed as a reader.
+    is_preview: bool,
     view: String,
     metrics: OnceLock<Arc<ViewMetrics>>,
     rows: OnceLock<Vec<Arc<RowCounters>>>,
@@ -136,6 +138,13 @@ pub struct Admitted {
 }
 
 impl Admitted {
+    #[inline]
+    fn count_reader(&self) {
+        if !self.authorization.is_preview {
+            self.authorization.meter.count(self.at);
+        }
+    }
+
     /// Returns the caller and the audit details, if this read is selected for the audit log.
     pub fn record(&self) -> Option<(&Principal, Value)> {
         let AuditSampling { every, record } = self.authorization.audited.as_ref()?;
@@ -236,10 +245,23 @@ impl Gate {
             return Err(error.clone());
         }
         self.admit_by(authorization, |account, at| account.charge(read.request.keys.len(), read.bytes, self.node, at))
+            .inspect(Admitted::count_reader)
     }
 
-    /// Like [`Self::admit`], for a change stream, scan or sample that returns `rows` rows.
+    /// Like [`Self::admit`], for a change stream or scan that returns `rows` rows.
     pub(crate) fn admit_rows(
+        &self,
+        from: &PeerIdentity,
+        read: &ReadBody<'_>,
+        state: &ClusterMetadata,
+        rows: usize,
+    ) -> Result<Admitted, ErrorBody> {
+        self.admit_sample(from, read, state, rows).inspect(Admitted::count_reader)
+    }
+
+    /// Like [`Self::admit_rows`], for statistics. Whoever asks for those does not depend on the rows, and is not listed
+    /// as a reader.
+    pub(crate) fn admit_sample(
         &self,
         from: &PeerIdentity,
         read: &ReadBody<'_>,
@@ -259,7 +281,6 @@ impl Gate {
     ) -> Result<Admitted, ErrorBody> {
         let at = self.clock.boot();
         let charged = authorization.account.as_ref().map(|account| charge(account, at)).transpose()?;
-        authorization.meter.count(at);
         let number = authorization.audited.as_ref().map_or(0, |_| authorization.meter.count_audited());
         Ok(Admitted { authorization, charged, at, number })
     }
@@ -346,13 +367,14 @@ impl Gate {
         let of_record = audited.as_ref().map_or(0, |audited| audited.record.to_string().len());
         let reader =
             Reader { who: who.to_string(), view: view.map(FeatureView::full_name).unwrap_or_default(), groups };
+        let hints = ReadHints::of(&read.caller);
         Ok(Authorization {
             bytes: reader.bytes() + read.claim[0].len() + read.claim[1].len() + of_record,
             from: from.clone(),
             claim: read.claim.map(<[u8]>::to_vec),
             version: state.map.version,
             issuer_version,
-            account: quota.map(|quota| match ReadHints::of(&read.caller).is_later_round {
+            account: quota.map(|quota| match hints.is_later_round {
                 true => self.quotas.account(quota).for_later_rounds(),
                 false => self.quotas.account(quota),
             }),
@@ -364,6 +386,7 @@ impl Gate {
             metrics: OnceLock::new(),
             rows: OnceLock::new(),
             meter: self.readers.meter(reader),
+            is_preview: hints.is_preview,
             caller_identity,
         })
     }

@@ -25,7 +25,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use ring::digest::{SHA256, digest};
 use stoa_catalog::{Catalog, Principal};
-use stoa_env::{Background, Clock, PeerIdentity};
+use stoa_env::{Background, BootTime, Clock, PeerIdentity};
 use stoa_protocol::access::{ApiKey, KEY_MARK, KEY_PREFIX_BYTES, TOKEN_MARK};
 use stoa_protocol::message::Caller;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, Reader, Wire};
@@ -34,7 +34,6 @@ use stoa_raft::metadata::ClusterMetadata;
 use self::cache::AuthorizationCache;
 use self::quotas::{Charged, Quotas};
 use self::read_sources::ReadSources;
-use self::readers::Readers;
 use self::tokens::BadToken;
 use super::admission::{Admission, Tenant};
 
@@ -42,6 +41,7 @@ pub use self::cache::Admitted;
 pub use self::claims::ClaimRules;
 pub use self::key_fetches::KeyFetches;
 pub(crate) use self::read_size::SMALL_READ_BYTES;
+pub(crate) use self::readers::Readers;
 pub use self::remote_nodes::NodeLookups;
 pub(crate) use self::remote_nodes::unlisted_node;
 pub use self::tokens::{Issuer, IssuerOptions};
@@ -69,6 +69,8 @@ pub struct Gate {
     pub(crate) admission: Arc<Admission>,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) readers: Arc<Readers>,
+    /// Since when `readers` are recorded.
+    started: BootTime,
 }
 
 /// An authenticated caller.
@@ -115,6 +117,7 @@ impl Gate {
         Self {
             admission: Admission::new(node, clock.clone(), background),
             node,
+            started: clock.boot(),
             clock,
             cache: Arc::default(),
             read_sources: Arc::default(),
@@ -128,6 +131,11 @@ impl Gate {
             quotas: Arc::default(),
             readers: Arc::default(),
         }
+    }
+
+    /// The microseconds for which readers have been recorded.
+    pub(crate) fn observed_us(&self) -> u64 {
+        self.clock.boot().since(self.started).as_micros() as u64
     }
 
     /// Trusts an issuer and its keys from now on. An error gives the reason why the keys are unavailable; callers with

@@ -57,6 +57,17 @@ impl Readers {
         all.entry(reader).or_default().clone()
     }
 
+    /// The microseconds since the last read of each view, by its full name.
+    pub(crate) fn idle_by_view(&self, now: BootTime) -> BTreeMap<String, i64> {
+        let mut all = BTreeMap::new();
+        for (reader, meter) in lock(&self.0).0.iter().filter(|(reader, _)| !reader.view.is_empty()) {
+            let Some(last) = meter.last() else { continue };
+            let idle_us = all.entry(reader.view.clone()).or_insert(i64::MAX);
+            *idle_us = (now.since(last).as_micros() as i64).min(*idle_us);
+        }
+        all
+    }
+
     /// The statistics of the readers that match a filter.
     pub(crate) fn statistics(&self, filter_by: impl Fn(&Reader) -> bool, now: BootTime) -> Vec<ReaderStatistics> {
         let statistics = |(reader, meter): (&Reader, &Arc<Meter>)| {

@@ -230,6 +230,22 @@ fn alternating_readers_are_each_audited_at_the_configured_rate() {
 }
 
 #[test]
+fn a_preview_is_authorized_and_audited_but_is_not_a_reader() {
+    let fixture = Fixture::new();
+    let (mut hints, mut encoded) = (stoa_protocol::read_hints::ReadHints::default(), Vec::new());
+    hints.is_preview = true;
+    let view = fixture.state.catalog.views().next().unwrap().view.id;
+    hints.put_caller(&Caller::default(), "#", &view.0.to_string(), &mut encoded);
+    let preview = Caller::from_bytes(&encoded).unwrap();
+    assert_eq!(fixture.read("ranker", &preview, INCOME).unwrap_err(), ErrorCode::Forbidden);
+    assert!(fixture.read("ranker", &preview, AGE).unwrap().record().is_some());
+    assert!(fixture.gate.readers.idle_by_view(BootTime(0)).is_empty());
+
+    fixture.read("ranker", &fixture.by_view(), AGE).unwrap();
+    assert_eq!(fixture.gate.readers.idle_by_view(BootTime(5_000)), [("shop/rank@1".to_owned(), 5)].into());
+}
+
+#[test]
 fn a_cached_authorization_ends_with_its_token_or_signing_key() {
     use tokens::tests::{issuer, token};
     let mut fixture = Fixture::new();

@@ -41,6 +41,7 @@ impl DataHealthMonitor {
             findings.unknown.push(Problem::new(kind::FAILING, "", Some(subject_of(&known.group)), cause));
         }
         findings.problems.extend(self.forgotten_id_problems());
+        findings.problems.extend(self.overdue_problems(catalog));
         self.ctx.coverage.report(subject, &mut findings);
         findings
     }

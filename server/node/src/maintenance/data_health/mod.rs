@@ -4,6 +4,7 @@
 //! report when it is requested or scraped, so an idle cluster does nothing. It only observes, and changes no rows or
 //! metadata. Start at [`DataHealthMonitor::evaluate`].
 
+mod deprecations;
 mod drift;
 mod event_ids;
 pub(crate) mod findings;
@@ -35,6 +36,7 @@ use self::drift::Comparisons;
 use self::findings::Findings;
 use self::scope::Scope;
 use super::federation::FederationEndpoint;
+use crate::access::gate::Readers;
 use crate::context::{NodeContext, lock};
 use crate::metadata::Metadata;
 use crate::replicas::{ClusterTime, ReplicaTable};
@@ -64,6 +66,7 @@ pub(crate) struct DataHealthMonitor {
     metadata: Arc<Metadata>,
 
     writes: Arc<Writes>,
+    readers: Arc<Readers>,
     federation: Arc<FederationEndpoint>,
     drift: Mutex<Comparisons>,
     /// Held while the whole cluster is evaluated.
@@ -76,6 +79,7 @@ impl DataHealthMonitor {
     pub(crate) fn new(
         metadata: &Arc<Metadata>,
         writes: &Arc<Writes>,
+        readers: &Arc<Readers>,
         federation: &Arc<FederationEndpoint>,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -85,6 +89,7 @@ impl DataHealthMonitor {
             metadata: metadata.clone(),
 
             writes: writes.clone(),
+            readers: readers.clone(),
             federation: federation.clone(),
             drift: Mutex::default(),
             evaluating: tokio::sync::Mutex::default(),
@@ -159,6 +164,7 @@ impl DataHealthMonitor {
         self.evaluate_rows(state, &groups, responsive, &mut findings).await;
         self.evaluate_pipelines(state, &groups, &mut findings).await;
         permissions::evaluate(&state.catalog, &groups, &mut findings).await;
+        deprecations::evaluate(&state.catalog, &mut findings).await;
         self.evaluate_drift(state, &mut findings);
         findings.finish(&state.catalog);
         findings

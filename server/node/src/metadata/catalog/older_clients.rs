@@ -1,6 +1,7 @@
 //! Adapts responses to clients that do not support every [form of definition](stoa_protocol::requirements).
 
 use stoa_catalog::{Catalog, Principal};
+use stoa_protocol::about::{DEPRECATED, Deprecated, FullName, Subject};
 use stoa_protocol::backup::CatalogExport;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::DefinitionsAnswer;
@@ -15,8 +16,8 @@ use stoa_protocol::requirements::version_of;
 use stoa_protocol::search::{FoundKind, SearchAnswer};
 use stoa_protocol::tagged::{Tag, Tagged, TaggedFields};
 use stoa_protocol::versions::{
-    AGGREGATES_VERSION, EXPRESSIONS_VERSION, EXTENSIONS_VERSION, QUALITY_VERSION, RANKING_VERSION, SOURCES_VERSION,
-    SUPPORTED_VERSIONS,
+    AGGREGATES_VERSION, EXPRESSIONS_VERSION, EXTENSIONS_VERSION, QUALITY_VERSION, RANKING_VERSION, RECOVERY_VERSION,
+    SOURCES_VERSION, SUPPORTED_VERSIONS,
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire};
 
@@ -45,7 +46,10 @@ pub(crate) fn encode_view(
     if client_version < Some(SUPPORTED_VERSIONS.1) {
         check_definitions(&catalog.view(view.view.id).map(|known| known.to_definition()), client_version)?;
     }
+    let name =
+        FullName { project: view.view.project.clone(), name: view.view.name.clone(), version: view.view.version };
     let (hidden, mut response) = (catalog.hidden_features(&view.view), Tagged::from(view));
+    response.fields.set(DEPRECATED, deprecation(catalog, &Subject::View(name), client_version));
     response.fields.set(ON_DEMAND, on_demand);
     response.fields.set(HIDDEN, Some(&hidden).filter(|hidden| !hidden.is_empty()));
     Ok(response.to_bytes())
@@ -58,10 +62,17 @@ pub(crate) fn encode_group(
     who: &Principal,
     client_version: Option<u32>,
 ) -> Vec<u8> {
+    let name = FullName { project: group.project.clone(), name: group.name.clone(), version: group.version };
     let (checks, mut response) = (catalog.visible_checks(who, &group), Tagged::from(group));
+    response.fields.set(DEPRECATED, deprecation(catalog, &Subject::Group(name), client_version));
     let is_sent = client_version >= Some(QUALITY_VERSION) && !checks.all.is_empty();
     response.fields.set(GROUP_CHECKS, is_sent.then_some(&checks));
     response.to_bytes()
+}
+
+/// The notice for a `View` or `Group` response. Some older clients would fail to decode it.
+fn deprecation<'a>(catalog: &'a Catalog, subject: &Subject, client_version: Option<u32>) -> Option<&'a Deprecated> {
+    catalog.deprecation(subject).filter(|_| client_version >= Some(RECOVERY_VERSION))
 }
 
 /// Marks an older client's backfill or offline-only write for [`refuse_unchecked_load`].

@@ -72,12 +72,12 @@ impl Reads {
         let read =
             ReadRequest { level: ReadLevel::default(), projections, keys: KeyBlock::new(), sections: Vec::new() };
         let read = ReadBody { caller, request: read, claim: [&of_caller, &of_projections], bytes: 0 };
-        // The cluster's own drift monitoring is not a reader, and uses no project's quota.
+        // The cluster's own drift monitoring is not audited, and uses no project's quota.
         let admitted = if matches!(who, Principal::Node) {
             state.catalog.check_readable(group.id, &projection.features)?;
             None
         } else {
-            Some(self.access.gate.admit_rows(from, &read, state, request.rows as usize)?)
+            Some(self.access.gate.admit_sample(from, &read, state, request.rows as usize)?)
         };
         admitted.iter().for_each(|admitted| self.access.audit_read(admitted, request.rows as usize));
 

@@ -11,8 +11,8 @@ use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use stoa_client::{AdminError, Droppable};
 use stoa_definitions::{
-    Change, Changes, Delete, ParsedSize, REVIEW_DEADLINE, in_order, memory_warnings, parse_admitted, review_changes,
-    review_drop, write_extended,
+    Change, Changes, Delete, Dependents, ParsedSize, REVIEW_DEADLINE, in_order, memory_warnings, parse_admitted,
+    review_changes, review_drop, write_extended,
 };
 use stoa_protocol::ErrorCode;
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
@@ -30,6 +30,7 @@ use crate::http::body::RequestBody;
 use crate::http::context::Expansion;
 use crate::http::extract::{UrlPath, UrlQuery, format_etag, matches_etag};
 use crate::http::problem::{Problem, ProblemDetails};
+use crate::http::response::text_header;
 
 /// Shorter than the default timeout of the whole request.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(20);
@@ -130,8 +131,8 @@ pub struct Plan {
     unchanged: usize,
     /// The line-by-line diff, as printed by `stoa plan`.
     text: String,
-    /// The views of other projects that lose a grant, the grants and `personal` marks that have no effect, and the
-    /// memory quotas that wider rows would exceed.
+    /// The views of other projects that lose a grant, the grants and `personal` marks that have no effect, the
+    /// recent readers and training sets of what is deleted, and the memory quotas that wider rows would exceed.
     warnings: Vec<String>,
 }
 
@@ -236,31 +237,43 @@ async fn changes(caller: &ApiCaller, query: DeleteQuery, payload: RequestBody) -
     Ok((changes, Work::cpu(4 * (context.memory.needed() - before))))
 }
 
+#[derive(Default, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct DropQuery {
+    /// Fail with 409 if it has recent readers or named training sets, or if that cannot be checked.
+    if_unused: Option<bool>,
+}
+
 /// Drop a view
-#[utoipa::path(delete, path = "/v1/views/{project}/{name}", tag = "changes", params(NamePath), responses((status = 204, description = "Dropped",
-        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
+#[utoipa::path(delete, path = "/v1/views/{project}/{name}", tag = "changes", params(NamePath, DropQuery), responses((status = 204, description = "Dropped",
+        headers(("Stoa-Warning" = String, description = "Its recent readers and deleted training sets, as percent-encoded UTF-8"),
+            ("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
             ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
 pub(super) async fn drop_view(
     caller: ApiCaller,
     headers: HeaderMap,
     UrlPath(path): UrlPath<NamePath>,
+    UrlQuery(query): UrlQuery<DropQuery>,
 ) -> Result<(Unconfirmed, StatusCode), Problem> {
-    drop(&caller, &headers, Droppable::View(path.full()?.to_string())).await
+    drop(&caller, &headers, Droppable::View(path.full()?.to_string()), query).await
 }
 
 /// Drop a feature group and its rows
 ///
 /// Fails while a view reads the feature group, a source writes it, or a project has a grant on it.
-#[utoipa::path(delete, path = "/v1/groups/{project}/{name}", tag = "changes", params(NamePath), responses((status = 204, description = "Dropped",
+#[utoipa::path(delete, path = "/v1/groups/{project}/{name}", tag = "changes", params(NamePath, DropQuery), responses((status = 204, description = "Dropped",
         headers(("Stoa-Affected-Views" = String, description = "Views without a grant that were dropped with it"),
+            ("Stoa-Warning" = String, description = "Its recent readers, as percent-encoded UTF-8"),
             ("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
             ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
 pub(super) async fn drop_group(
     caller: ApiCaller,
     headers: HeaderMap,
     UrlPath(path): UrlPath<NamePath>,
+    UrlQuery(query): UrlQuery<DropQuery>,
 ) -> Result<(Unconfirmed, StatusCode), Problem> {
-    drop(&caller, &headers, Droppable::Group(path.full()?.to_string())).await
+    drop(&caller, &headers, Droppable::Group(path.full()?.to_string()), query).await
 }
 
 /// Drop a source and its checkpoints
@@ -272,7 +285,7 @@ pub(super) async fn drop_source(
     headers: HeaderMap,
     UrlPath(path): UrlPath<SourcePath>,
 ) -> Result<(Unconfirmed, StatusCode), Problem> {
-    drop(&caller, &headers, Droppable::Source(path.full())).await
+    drop(&caller, &headers, Droppable::Source(path.full()), DropQuery::default()).await
 }
 
 /// Revoke a project's grant on a feature group
@@ -288,19 +301,32 @@ pub(super) async fn drop_grant(
     headers: HeaderMap,
     UrlPath((project, name, to)): UrlPath<(String, String, String)>,
 ) -> Result<(Unconfirmed, StatusCode), Problem> {
-    drop(&caller, &headers, Droppable::Grant { group: NamePath { project, name }.full()?.to_string(), to }).await
+    let what = Droppable::Grant { group: NamePath { project, name }.full()?.to_string(), to };
+    drop(&caller, &headers, what, DropQuery::default()).await
 }
 
-async fn drop(caller: &ApiCaller, headers: &HeaderMap, what: Droppable) -> Result<(Unconfirmed, StatusCode), Problem> {
+async fn drop(
+    caller: &ApiCaller,
+    headers: &HeaderMap,
+    what: Droppable,
+    query: DropQuery,
+) -> Result<(Unconfirmed, StatusCode), Problem> {
     if headers.contains_key(header::IF_MATCH) {
         return Err(Problem::malformed(
             "If-Match is not supported for a drop; use /v1/definitions/apply?delete=true instead",
         ));
     }
     let views = review_drop(&caller.client, &what, review_deadline(caller)?).await.views;
+    let dependents = Dependents::of_drop(&caller.client, &what, review_deadline(caller)?).await;
+    let mut warnings = dependents.warnings().to_vec();
+    if query.if_unused == Some(true) {
+        dependents.objection().map_or(Ok(()), |why| Err(Problem::new(ErrorCode::Conflict, why)))?;
+        warnings.extend(dependents.restart_warning());
+    }
     let done = caller.client.drop(&what, caller.context.time_left(DEADLINE_DEFAULT)?).await?;
     caller.node().catch_up(done.version).await;
     let mut response = confirm(caller).await;
     response.0.extend((!views.is_empty()).then(|| ("stoa-affected-views", views.join(", "))));
+    response.0.extend((!warnings.is_empty()).then(|| ("stoa-warning", text_header(&warnings.join("; ")))));
     Ok((response, StatusCode::NO_CONTENT))
 }

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use stoa_catalog::{Catalog, Visibility};
 use stoa_client::{Client, View};
 use stoa_env::Sharded;
-use stoa_protocol::about::FullName;
+use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::lookup::HIDDEN;
 use stoa_protocol::message::{GroupRequest, ViewAnswer, ViewRequest};
 use stoa_protocol::on_demand::ON_DEMAND;
@@ -20,6 +20,7 @@ use utoipa::IntoParams;
 use super::read_size::RowSize;
 use crate::http::admission::Work;
 use crate::http::auth::ApiCaller;
+use crate::http::deprecation::DeprecationHeaders;
 use crate::http::lock;
 use crate::http::node_handle::ProxyTransport;
 use crate::http::problem::Problem;
@@ -53,6 +54,7 @@ pub struct OpenView {
     pub size: RowSize,
     /// The encoded Arrow schema, which starts each Arrow response.
     pub schema: OnceLock<Vec<u8>>,
+    pub deprecation: Option<DeprecationHeaders>,
     /// Whether it is a view of a member's catalog, with that cluster's IDs.
     is_forwarded: bool,
 }
@@ -72,7 +74,15 @@ impl ApiCaller {
 
     pub async fn writable_group(&self, path: &NamePath) -> Result<FeatureGroup, Problem> {
         let group = self.group(path).await?;
-        self.check("Write", self.node().state().catalog.may_write(&self.who, group.id)).map(|()| group)
+        self.check("Write", self.node().state().catalog.may_write(&self.who, group.id))?;
+        if let Some(deprecation) = self.deprecation(&Subject::Group(path.full()?)) {
+            self.context.deprecation.get_or_init(|| deprecation);
+        }
+        Ok(group)
+    }
+
+    fn deprecation(&self, subject: &Subject) -> Option<DeprecationHeaders> {
+        DeprecationHeaders::of(&self.node().state().catalog, subject)
     }
 
     pub(super) async fn view(&self, path: &NamePath) -> Result<Tagged<ViewAnswer>, Problem> {
@@ -105,7 +115,8 @@ impl ApiCaller {
         if let Some(open) = lock(self.views.0.local()).get(path) {
             return Ok(open.clone());
         }
-        let open = Arc::new(Box::pin(self.open_anywhere(path)).await?);
+        let open = Box::pin(self.open_anywhere(path)).await?;
+        let open = Arc::new(OpenView { deprecation: self.deprecation(&Subject::View(path.full()?)), ..open });
         let mut all = lock(self.views.0.local());
         if all.len() >= CACHED_VIEWS_MAX {
             all.clear();
@@ -141,7 +152,7 @@ impl ApiCaller {
                 format!("the view has not propagated to cluster {member} yet"),
             ));
         }
-        Ok(OpenView { size: RowSize::of(&view), view, schema: OnceLock::new(), is_forwarded: true })
+        Ok(OpenView { size: RowSize::of(&view), view, schema: OnceLock::new(), deprecation: None, is_forwarded: true })
     }
 
     /// Builds a temporary view of the group's features that the caller may read. It is not in the catalog, so nodes
@@ -174,11 +185,12 @@ impl ApiCaller {
             description: String::new(),
             roles: Vec::new(),
         };
-        open(&client, &ViewAnswer { view, groups: vec![group] }.into())
+        let open = open(&client, &ViewAnswer { view, groups: vec![group] }.into())?;
+        Ok(OpenView { deprecation: self.deprecation(&Subject::Group(path.full()?)), ..open })
     }
 }
 
 fn open(client: &Client<ProxyTransport>, definition: &Tagged<ViewAnswer>) -> Result<OpenView, Problem> {
     let view = client.view_from(definition)?;
-    Ok(OpenView { size: RowSize::of(&view), view, schema: OnceLock::new(), is_forwarded: false })
+    Ok(OpenView { size: RowSize::of(&view), view, schema: OnceLock::new(), deprecation: None, is_forwarded: false })
 }

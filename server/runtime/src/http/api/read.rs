@@ -66,18 +66,32 @@ pub struct ReadRequest {
     at_least: Option<String>,
 }
 
+/// The request headers of a read.
+#[derive(Clone, Copy)]
+pub(super) struct ReadHeaders {
+    format: ResponseFormat,
+    /// `Stoa-Preview: true`: the caller is not listed as a reader.
+    is_preview: bool,
+}
+
 /// The response format, selected by the `Accept` header.
 #[derive(Clone, Copy)]
-pub enum ResponseFormat {
+enum ResponseFormat {
     Json,
     Arrow,
 }
 
-impl<S: Sync> FromRequestParts<S> for ResponseFormat {
-    type Rejection = std::convert::Infallible;
+impl<S: Sync> FromRequestParts<S> for ReadHeaders {
+    type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Self::Rejection> {
-        Ok(if accepts(&parts.headers, header::ACCEPT, ARROW) { Self::Arrow } else { Self::Json })
+        let is_preview = match parts.headers.get("stoa-preview").map(HeaderValue::as_bytes) {
+            None | Some(b"false") => false,
+            Some(b"true") => true,
+            Some(_) => return Err(Problem::malformed("Stoa-Preview must be true or false")),
+        };
+        let is_arrow = accepts(&parts.headers, header::ACCEPT, ARROW);
+        Ok(Self { format: if is_arrow { ResponseFormat::Arrow } else { ResponseFormat::Json }, is_preview })
     }
 }
 
@@ -90,11 +104,11 @@ impl<S: Sync> FromRequestParts<S> for ResponseFormat {
 pub(super) async fn read_view(
     mut caller: ApiCaller,
     UrlPath(path): UrlPath<NamePath>,
-    response_format: ResponseFormat,
+    headers: ReadHeaders,
     payload: RequestBody,
 ) -> Result<Response, Problem> {
     retry_on_catalog_change!(caller, async {
-        read(&caller, &*caller.open_view(&path).await?, payload.json().await?, response_format).await
+        read(&caller, &*caller.open_view(&path).await?, payload.json().await?, headers).await
     })
 }
 
@@ -110,11 +124,17 @@ pub(super) async fn read_row(
     mut caller: ApiCaller,
     UrlPath(path): UrlPath<NamePath>,
     UrlQuery(given): UrlQuery<Vec<(String, String)>>,
+    headers: ReadHeaders,
 ) -> Result<Response, Problem> {
-    retry_on_catalog_change!(caller, row(&caller, &path, &given))
+    retry_on_catalog_change!(caller, row(&caller, &path, &given, headers))
 }
 
-async fn row(caller: &ApiCaller, path: &NamePath, given: &[(String, String)]) -> Result<Response, Problem> {
+async fn row(
+    caller: &ApiCaller,
+    path: &NamePath,
+    given: &[(String, String)],
+    headers: ReadHeaders,
+) -> Result<Response, Problem> {
     let (open, mut keys) = (caller.open_view(path).await?, Keys::new());
     for (column, value) in given {
         if keys.insert(column.clone(), value.as_str().into()).is_some() {
@@ -130,7 +150,8 @@ async fn row(caller: &ApiCaller, path: &NamePath, given: &[(String, String)]) ->
     if let Some(marker) = keys.remove("_null") {
         keys.values_mut().filter(|key| **key == marker).for_each(|key| *key = serde_json::Value::Null);
     }
-    read(caller, &open, ReadRequest { keys: Some(keys), inputs, ..Default::default() }, ResponseFormat::Json).await
+    let request = ReadRequest { keys: Some(keys), inputs, ..Default::default() };
+    read(caller, &open, request, ReadHeaders { format: ResponseFormat::Json, ..headers }).await
 }
 
 /// Read rows of a feature group
@@ -141,11 +162,11 @@ async fn row(caller: &ApiCaller, path: &NamePath, given: &[(String, String)]) ->
 pub(super) async fn read_group(
     mut caller: ApiCaller,
     UrlPath(path): UrlPath<NamePath>,
-    response_format: ResponseFormat,
+    headers: ReadHeaders,
     payload: RequestBody,
 ) -> Result<Response, Problem> {
     retry_on_catalog_change!(caller, async {
-        read(&caller, &caller.open_group(&path).await?, payload.json().await?, response_format).await
+        read(&caller, &caller.open_group(&path).await?, payload.json().await?, headers).await
     })
 }
 
@@ -153,13 +174,16 @@ async fn read(
     caller: &ApiCaller,
     open: &OpenView,
     request: ReadRequest,
-    response_format: ResponseFormat,
+    headers: ReadHeaders,
 ) -> Result<Response, Problem> {
     let (plan, context) = (open.view.plan(), &caller.context);
     context.admit(parse::keys_work(&plan.keys, request.keys.as_ref(), request.rows.as_deref(), READ_ROWS_MAX)).await?;
     let mut rows = parse::nullable_rows(&plan.name, &plan.keys, request.keys.as_ref(), request.rows.as_deref())?;
     if let Some(inputs) = &request.inputs {
         set_inputs(&mut rows, open.view.inputs(), inputs)?;
+    }
+    if headers.is_preview {
+        rows.mark_as_preview();
     }
     check_size("values", rows.len() * open.size.values, VALUES_MAX)?;
     check_size("values, counting hidden features", rows.len() * open.size.fetched_values, FETCHED_VALUES_MAX)?;
@@ -176,7 +200,7 @@ async fn read(
     let answer = caller.get(open, &rows, &ReadOptions { deadline, at_least, level, ..ReadOptions::default() }).await?;
     check_throttled(&answer, plan, &rows)?;
     context.allow_late_response();
-    let encoding = match (response_format, request.layout) {
+    let encoding = match (headers.format, request.layout) {
         (ResponseFormat::Arrow, _) => Encoding::Arrow,
         (ResponseFormat::Json, Layout::Rows) => Encoding::JsonObjects,
         (ResponseFormat::Json, Layout::Columns) => Encoding::JsonLists,
@@ -184,7 +208,7 @@ async fn read(
     let (size, work) = open.size.response(context, &answer, encoding).await?;
     check_size("bytes of strings and lists", size.variable_bytes, VARIABLE_BYTES_MAX)?;
     context.admit(work).await?;
-    Ok(match response_format {
+    Ok(match headers.format {
         ResponseFormat::Json => ResponseWriter::new(context, size.bytes, usize::MAX)
             .json(&ReadAnswer::new(&answer, request.layout))?
             .expect("every value has a JSON encoding"),

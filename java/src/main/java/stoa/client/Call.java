@@ -198,6 +198,7 @@ final class Call<T> {
     private void deliver(Attempt attempt, Response response) {
         try {
             long now = System.nanoTime();
+            transport.deprecations.warnOnce(response.deprecation());
             T value = request.decoder().decode(response);
             if (hedgeDelay != null) {
                 hedgeDelay.answered(attempt.target, now - attempt.sentNs, now);

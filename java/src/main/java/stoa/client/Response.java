@@ -40,6 +40,7 @@ final class Response {
     private boolean chunked;
     private boolean keepsAlive;
     private String instance;
+    private String deprecation;
 
     /** Prepares a complete response for reuse. */
     Response reset() {
@@ -93,6 +94,11 @@ final class Response {
         return instance;
     }
 
+    /** The Stoa-Deprecation header, or an empty string. */
+    String deprecation() {
+        return deprecation;
+    }
+
     ByteBuffer body() {
         return ByteBuffer.wrap(body, 0, bodyBytes);
     }
@@ -137,6 +143,7 @@ final class Response {
         remaining = -1;
         chunked = false;
         instance = "";
+        deprecation = "";
         return State.HEADERS;
     }
 
@@ -152,6 +159,8 @@ final class Response {
             keepsAlive &= !value(text).toLowerCase(Locale.ROOT).contains("close");
         } else if (hasName(text, "stoa-instance:")) {
             instance = value(text);
+        } else if (hasName(text, "stoa-deprecation:")) {
+            deprecation = value(text);
         }
         return State.HEADERS;
     }

@@ -21,6 +21,7 @@ final class Transport {
     /** A connect that takes longer stops counting toward the limit, so that a few lost ones cannot block an address. */
     private static final long CONNECT_STALLED_NS = 2_000_000_000;
 
+    final DeprecationLog deprecations = new DeprecationLog();
     final Resolver resolver;
     final Workers tokens;
     final Workers callbacks;
