@@ -31,7 +31,7 @@ KEYS = {"keys": {"customer_id": [1]}}
 class Team:
     """A closed project with the feature group and the view `rank`, and a service that may read them."""
 
-    def __init__(self, cluster: Cluster, name: str, **fields: Any) -> None:
+    def __init__(self, cluster: Cluster, name: str, /, **fields: Any) -> None:
         self.cluster, self.name, self.rank = cluster, name, f"{name}/rank@1"
         self.project = project(name, owner="ranking", access={"owners": ["admin"]}, **fields)
         self.group, self.view = table(f"{name}/rank")
@@ -98,7 +98,7 @@ def test_the_steps_of_the_guide(shared: Cluster) -> None:
     (shared.dir / "definitions/rank.yaml").write_text(fields.replace("# …", rest))
     apply, describe, drop = (line.partition("#")[0].split()[1:] for line in commands.splitlines())
     shared.must(*apply)
-    assert "deprecated" in shared.must(*describe)
+    assert "per second" in shared.must(*describe)
     found = team.send("POST", f"/v1/views/{team.rank}/read", KEYS, Stoa_Preview="true")[1]
     assert all(found[name] == value for name, value in (line.split(": ", 1) for line in headers.splitlines()))
     shared.must(*drop)
@@ -187,7 +187,7 @@ def test_another_project_hears_of_a_deprecated_feature_group(team: Team) -> None
     team.cluster.apply(grant(f"{team.name}/rank", other.name), borrowed, team.group | {"deprecated": PAST})
     [notice] = other.expect([], ["view/group"])["notices"]
     assert f"group {team.rank}, which {NOTICE}" in notice["cause"]
-    team.cluster.must("dump", team.rank)
+    team.cluster.must("dump", team.rank, f"{team.name}.parquet")
     team.expect([], ["group/scheduled", "view/group"])
     other.serve()
     team.expect(["group/overdue"], ["view/group"])
@@ -264,7 +264,7 @@ def test_if_unused_refuses_and_a_plain_drop_warns(shared: Cluster, caller: str) 
     team.serve()
     expect("view", "service", if_unused=True, is_dropped=False)
     expect("view", "service", if_unused=False, is_dropped=True)
-    shared.must("dump", team.rank)
+    shared.must("dump", team.rank, f"{team.name}.parquet")
     expect("group", "was recently read by admin", if_unused=True, is_dropped=False)
     expect("group", "was recently read by admin", if_unused=False, is_dropped=True)
 
