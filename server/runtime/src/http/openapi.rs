@@ -10,6 +10,7 @@ use utoipa::PartialSchema;
 use utoipa::openapi::OpenApi;
 
 use super::admission::{Permission, Routes};
+use super::deprecation;
 use super::middleware::forwarded_prefix;
 use super::problem::{PROBLEM_JSON, ProblemDetails};
 
@@ -59,6 +60,7 @@ fn describe(api: &OpenApi) -> Value {
     all["components"]["schemas"]["Problem"] = json!(ProblemDetails::schema());
     flatten(&mut all["components"]["schemas"]["SourceSummary"]);
     flatten(&mut all["components"]["schemas"]["FeatureStatistics"]);
+    add_row_headers(&mut all["paths"]);
     let deadline = json!({
         "name": "Stoa-Deadline-Ms", "in": "header", "schema": {"type": "integer", "minimum": 1, "maximum": DEADLINE_US_MAX / 1_000},
         "description": "Request timeout. Default: 1 s for reads, 10 s for writes, 30 s otherwise.",
@@ -67,11 +69,43 @@ fn describe(api: &OpenApi) -> Value {
     for operation in members(&mut all["paths"]).flat_map(members) {
         let own = operation["parameters"].as_array().into_iter().flatten();
         operation["parameters"] = own.chain([&deadline]).cloned().collect();
+        members(&mut operation["responses"]).for_each(move_binary_media_types);
         for (status, description) in PROBLEMS {
             operation["responses"][status] = json!({"description": description, "content": content});
         }
     }
     all
+}
+
+/// Moves the media types without a schema from `content` to an extension, which the API explorer reads. TypeScript
+/// clients give a response the union of the types in `content`, and a single missing schema makes that `unknown`.
+fn move_binary_media_types(response: &mut Value) {
+    let Some(content) = response.get_mut("content").and_then(Value::as_object_mut) else { return };
+    let binary = Vec::from_iter(content.keys().filter(|media| content[*media].get("schema").is_none()).cloned());
+    if !binary.is_empty() {
+        content.retain(|media, _| !binary.contains(media));
+        response["x-binary-media-types"] = json!(binary);
+    }
+}
+
+/// Adds the headers that the operations on rows share.
+fn add_row_headers(paths: &mut Value) {
+    let preview = json!({
+        "name": "Stoa-Preview", "in": "header", "schema": {"type": "boolean"},
+        "description": "Whether a person is only looking at the values. The caller is then not listed as a reader.",
+    });
+    for (path, operations) in paths.as_object_mut().into_iter().flatten() {
+        let action = path.split_once("/{project}/{name}/").map_or("", |(_, action)| action);
+        for operation in members(operations).filter(|_| ["read", "row", "write", "delete"].contains(&action)) {
+            for (name, description) in deprecation::DESCRIPTIONS {
+                let header = json!({"description": description, "schema": {"type": "string"}});
+                operation["responses"]["200"]["headers"][name] = header;
+            }
+            if let ("read" | "row", Some(parameters)) = (action, operation["parameters"].as_array_mut()) {
+                parameters.push(preview.clone());
+            }
+        }
+    }
 }
 
 /// Merges the parts of an `allOf`, which some client generators would turn into several types.
