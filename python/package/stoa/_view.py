@@ -41,6 +41,8 @@ class View(Handle[_native.View]):
 
     If the view is dropped and defined again with the same keys and features, reads follow the new definition. With
     other keys or features they raise `NotFound`: open the view again.
+
+    If the view is or becomes deprecated, its client issues one `FutureWarning`.
     """
 
     @property
@@ -75,6 +77,8 @@ class View(Handle[_native.View]):
             if cause := _why_not_open(opening, timeout):
                 return self._unavailable(keys, cause, partial)
             native, timeout = opening.result(), _time_left(deadline)
+        if deprecation := native.deprecation():
+            self._link.warn_deprecated(deprecation)
         ready = native.ready_keys(keys)
         request = None if inputs is None and now is None else self._request(keys, inputs, now)
         lists, freshness = ready or key_lists(keys, self.keys), self._link.freshness(max_age)
@@ -102,6 +106,8 @@ class View(Handle[_native.View]):
             if cause := _why_not_open(opening, timeout):
                 return self._unavailable(keys, cause, partial)
             native, timeout = opening.result(), _time_left(deadline)
+        if deprecation := native.deprecation():
+            self._link.warn_deprecated(deprecation)
         loop = asyncio.get_running_loop()
         reads = _reads.get(id(loop)) or _reads.setdefault(id(loop), _Reads(loop))
         request = None if inputs is None and now is None else self._request(keys, inputs, now)
