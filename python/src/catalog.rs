@@ -11,11 +11,14 @@ use stoa_client::Droppable;
 use stoa_definitions::{
     Applied, Delete, Input, REVIEW_DEADLINE, confirm_clusters, confirm_nodes, load_inputs, review_drop,
 };
+use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::encoders::PERSONAL;
 use stoa_protocol::extension::Extended;
 
 use crate::connection::Connection;
-use crate::error::{invalid, of_admin, of_chain};
+use crate::error::{invalid, of_admin, of_chain, of_read};
+use crate::fit_source::fit_source;
 
 /// Long enough to outlast an election.
 const DROP_DEADLINE: Duration = Duration::from_secs(10);
@@ -67,6 +70,19 @@ impl Catalog {
             engine.wait(py, Box::pin(stoa_definitions::apply(client, wanted, delete)))?.map_err(of_chain)?;
         let clusters = self.confirm(py, &mut warnings)?;
         Ok(((defined, unchanged, deleted, version.0, clusters, serde_json::json!(losses).to_string()), warnings))
+    }
+
+    /// Returns what a fit needs to know about a view, as JSON.
+    fn fit_source(&self, py: Python<'_>, name: &str) -> PyResult<String> {
+        let Connection { client, engine } = self.0.get();
+        let opened = engine.wait(py, Box::pin(client.view_definition(name)))?.map_err(of_read)?;
+        let id = [DefinitionId::Of(Subject::View(FullName::parse("a view", name).map_err(invalid)?))];
+        let found = engine.wait(py, Box::pin(client.definitions(&id)))?.map_err(of_admin)?;
+        let view = client.view_from(&opened).map_err(of_read)?;
+        let definition =
+            found.iter().find_map(Definition::view).ok_or_else(|| invalid(format!("{name} was dropped")))?;
+        let personal = opened.fields.value(PERSONAL).map_err(invalid)?;
+        Ok(fit_source(definition, view.plan_with_hidden(), view.on_demand(), personal).map_err(invalid)?.to_string())
     }
 
     #[pyo3(signature = (kind, name, to = None))]

@@ -15,6 +15,7 @@ mod engine;
 mod erasure;
 mod error;
 mod feast;
+mod fit_source;
 mod fork_safe;
 mod frame;
 mod generations;

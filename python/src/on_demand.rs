@@ -5,6 +5,7 @@ use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyDict, PyList};
 use stoa_client::arrow::ArrowColumn;
 use stoa_client::inputs::InputColumn;
+use stoa_protocol::encoders::ConstantTable;
 use stoa_protocol::expression::{Program, Source, Vector};
 use stoa_protocol::on_demand::{OnDemand, OnDemandFeature, RequestInput};
 use stoa_protocol::{FeatureType, KeyColumn, Value};
@@ -23,6 +24,9 @@ pub struct OnDemandDefinition {
     /// The names and types of the keys that expressions use.
     #[pyo3(default)]
     keys: Vec<[String; 2]>,
+    /// The names and texts of all entries of the definition, if it has more than `features`, such as tables.
+    #[pyo3(default)]
+    entries: Vec<[String; 2]>,
 }
 
 impl<'py> IntoPyObject<'py> for OnDemandDefinition {
@@ -30,13 +34,16 @@ impl<'py> IntoPyObject<'py> for OnDemandDefinition {
     type Output = Bound<'py, PyDict>;
     type Error = PyErr;
 
-    /// Omits empty `keys`, so that it equals what older releases have saved.
+    /// Omits empty `keys` and `entries`, so that it equals what older releases have saved.
     fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
         let dict = PyDict::new(py);
         dict.set_item("inputs", self.inputs)?;
         dict.set_item("features", self.features)?;
         if !self.keys.is_empty() {
             dict.set_item("keys", self.keys)?;
+        }
+        if !self.entries.is_empty() {
+            dict.set_item("entries", self.entries)?;
         }
         Ok(dict)
     }
@@ -60,7 +67,7 @@ impl OnDemandDefinition {
     pub fn of(definition: &OnDemand, stored: &[(&str, FeatureType)], keys: &[KeyColumn]) -> PyResult<Self> {
         let program = Program::compile_with_keys(definition, stored.iter().copied(), keys).map_err(invalid)?;
         let name_of = |source| if let &Source::Stored(at) = source { Some(stored[at].0.to_owned()) } else { None };
-        let features = definition.features.iter().zip(program.outputs()).map(|(feature, output)| FeatureDefinition {
+        let features = definition.returned().zip(program.outputs()).map(|(feature, output)| FeatureDefinition {
             name: feature.name.clone(),
             ty: output.ty.to_string(),
             expression: feature.expression.clone(),
@@ -70,19 +77,27 @@ impl OnDemandDefinition {
         let sources = program.outputs().iter().flat_map(|output| &output.sources);
         let used = keys.iter().filter(|key| sources.clone().any(|source| program.key(*source) == Some(key)));
         let keys = used.map(|key| [key.name.clone(), key.ty.to_string()]).collect();
-        Ok(Self { inputs: inputs.collect(), features: features.collect(), keys })
+        // The record of the fit does not affect the values, and names features that the evaluator may not be given.
+        let tables = definition.tables().map_err(invalid)?;
+        let entries = definition.expressions().cloned().chain(tables.iter().map(ConstantTable::to_entry));
+        let mut entries = Vec::from_iter(entries.map(|entry| [entry.name, entry.expression]));
+        if entries.len() == program.outputs().len() {
+            entries.clear();
+        }
+        Ok(Self { inputs: inputs.collect(), features: features.collect(), keys, entries })
     }
 
     fn parse(self) -> PyResult<OnDemand> {
         let input = |[name, ty]: [String; 2]| Ok(RequestInput { name, ty: FeatureType::parse(&ty).map_err(invalid)? });
-        let feature = |FeatureDefinition { name, expression, .. }| OnDemandFeature {
-            name,
-            expression,
-            description: String::new(),
+        let entries = match self.entries.is_empty() {
+            true => self.features.into_iter().map(|of| [of.name, of.expression]).collect(),
+            false => self.entries,
         };
+        let feature =
+            |[name, expression]: [String; 2]| OnDemandFeature { name, expression, description: String::new() };
         Ok(OnDemand {
             inputs: self.inputs.into_iter().map(input).collect::<PyResult<_>>()?,
-            features: self.features.into_iter().map(feature).collect(),
+            features: entries.into_iter().map(feature).collect(),
         })
     }
 }

@@ -5,7 +5,7 @@ import { h, svg } from "./dom.js";
 import { HEIGHT, layOut } from "./lineage-layout.js";
 import { missingClusters } from "./parts.js";
 
-const COLUMNS = [["topic"], ["source", "table"], ["group"], ["feature", "input"], ["expression", "lookup"], ["history", "view"], ["model", "training set"]];
+const COLUMNS = [["topic"], ["source", "table"], ["group"], ["feature", "input"], ["expression", "lookup", "fitted on"], ["history", "view"], ["model", "training set"]];
 const [LETTER, SMALL_LETTER, LETTERS_MAX] = [7.3, 6.5, 32];
 /** A longer column ends in a box that expands the rest. */
 const BOXES_MAX = 7;
@@ -21,7 +21,7 @@ export function lineagePicture(lineage, boxesMax = BOXES_MAX) {
   // A source without a topic is only an annotation of a feature group, and has no page.
   const kafkaSources = links.filter(({ from }) => from.startsWith("topic ")).map(({ to }) => boxes[to]);
   const isOutside = (/** @type {Box} */ box) =>
-    ["topic", "source", "table", "history", "model", "input", "expression", "lookup"].includes(box.kind) && !kafkaSources.includes(box);
+    ["topic", "source", "table", "history", "model", "input", "expression", "lookup", "fitted on"].includes(box.kind) && !kafkaSources.includes(box);
   const curves = paths.map((d) => svg("path", { d }));
   /** @param {Event} event */
   function unfold(event) {

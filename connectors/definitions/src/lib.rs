@@ -56,6 +56,6 @@ pub use review::{REVIEW_DEADLINE, review_changes, review_drop};
 pub use size::ParsedSize;
 pub use sources::parse_start;
 pub use stoa_catalog::{
-    write_aggregate, write_aggregate_as, write_definition, write_documents, write_event_id, write_extended,
-    write_extensions,
+    constant_as_json, write_aggregate, write_aggregate_as, write_definition, write_documents, write_event_id,
+    write_extended, write_extensions,
 };

@@ -21,7 +21,7 @@ const VIEW_ENTITIES_MAX: usize = 64;
 /// Parses a feature view. Returns `None` if it has errors, which go to `diagnostics`.
 pub(super) fn view(diagnostics: &mut Diagnostics<'_>, node: &Node) -> Option<Definition> {
     let known = ["kind", "project", "name", "version", "description", "entities", "features", "inputs", "on_demand"];
-    let known = [&known[..], &OF_ALL, &OF_VIEWS, &field_names(ItemKind::View)].concat();
+    let known = [&known[..], &["tables", "fitted_on"], &OF_ALL, &OF_VIEWS, &field_names(ItemKind::View)].concat();
     let mut fields = Fields::of(diagnostics, node, String::new(), &known)?;
     let project = fields.name("project", "the name of a project");
     let name = fields.name("name", "the name of a feature view");

@@ -8,7 +8,7 @@ image:
   pullSecrets: []
 
 # The highest cluster version that the image supports. The cluster reaches it when the upgrade is finalized.
-clusterVersion: 23
+clusterVersion: 24
 
 # The ID of a lost cluster that this installation replaces, as 32 hexadecimal digits. Default: a new ID.
 clusterId: ""

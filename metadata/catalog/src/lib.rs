@@ -55,6 +55,6 @@ pub use state::{
 };
 pub use stoa_protocol::requirements::version_of;
 pub use yaml::{
-    append_extensions, json_as_yaml, write_aggregate, write_aggregate_as, write_definition, write_document,
-    write_documents, write_event_id, write_extended, write_extensions, write_period,
+    append_extensions, constant_as_json, json_as_yaml, write_aggregate, write_aggregate_as, write_definition,
+    write_document, write_documents, write_event_id, write_extended, write_extensions, write_period,
 };

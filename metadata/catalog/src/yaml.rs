@@ -272,7 +272,8 @@ fn write_view(out: &mut String, view: &ViewDefinition, about: Option<&About>) {
     }
 }
 
-fn write_on_demand(out: &mut String, OnDemand { inputs, features }: &OnDemand) {
+fn write_on_demand(out: &mut String, on_demand: &OnDemand) {
+    let inputs = &on_demand.inputs;
     if !inputs.is_empty() {
         out.push_str("inputs:\n");
     }
@@ -280,12 +281,35 @@ fn write_on_demand(out: &mut String, OnDemand { inputs, features }: &OnDemand) {
         *out += &format!("  - {{name: {}, type: {}}}\n", scalar(&input.name), scalar(&input.ty.to_string()));
     }
     out.push_str("on_demand:\n");
-    for feature in features {
-        let mut fields = format!("name: {}, expression: {}", scalar(&feature.name), quoted(&feature.expression));
+    for feature in on_demand.expressions() {
+        let mut fields = format!("name: {}, expression: {}", scalar(feature.plain_name()), quoted(&feature.expression));
+        fields.extend(feature.is_hidden().then_some(", hidden: true"));
         if !feature.description.is_empty() {
             fields += &format!(", description: {}", quoted(&feature.description));
         }
         *out += &format!("  - {{{fields}}}\n");
+    }
+    for (at, table) in on_demand.tables().unwrap_or_default().iter().enumerate() {
+        out.extend((at == 0).then_some("tables:\n"));
+        let values = list(table.values().iter().map(|value| json_as_yaml(&constant_as_json(value).to_string())));
+        *out += &format!("  - {{name: {}, values: {values}}}\n", scalar(table.name()));
+    }
+    if let Some(fit) = on_demand.fitted_on() {
+        let mut fields = format!("training_set: {}, rows: {}", scalar(&fit.training_set), fit.rows);
+        if !fit.values_of.is_empty() {
+            fields += &format!(", values_of: {}", list(fit.values_of.iter().map(|name| scalar(name))));
+        }
+        line(out, "fitted_on", &format!("{{{fields}}}"));
+    }
+}
+
+/// A value of a [constant table](stoa_protocol::encoders::ConstantTable).
+pub fn constant_as_json(value: &Value) -> serde_json::Value {
+    match value {
+        Value::Int(number) => (*number).into(),
+        Value::Float64(number) => (*number).into(),
+        Value::String(text) => text.as_str().into(),
+        _ => serde_json::Value::Null,
     }
 }
 

@@ -3,7 +3,7 @@
 //! The version of a metadata command, the definitions that older clients receive and the format of a backup are all
 //! derived from this table. An [extension](crate::extension) needs no row, because it carries its own version.
 
-use crate::expression::versions::needs_ranking_version;
+use crate::expression::versions::{needs_encoders_version, needs_ranking_version};
 use crate::model::about::DefinitionId;
 use crate::model::aggregate::has_options;
 use crate::model::catalog::Definition;
@@ -17,7 +17,7 @@ enum Part {
 }
 
 /// Cluster version, backup format, and what needs them.
-const TABLE: [(u32, u8, Part); 15] = [
+const TABLE: [(u32, u8, Part); 16] = [
     (EXPIRY_VERSION, 1, Part::Body(|of| matches!(of, Definition::Group(group) if group.ttl.is_some()))),
     (EVOLUTION_VERSION, 1, Part::Body(Definition::has_evolution_fields)),
     (STORAGE_VERSION, 1, Part::Body(Definition::has_storage)),
@@ -33,6 +33,7 @@ const TABLE: [(u32, u8, Part); 15] = [
     (STREAMS_VERSION, 5, Part::Body(|of| matches!(of, Definition::Group(group) if has_options(&group.features)))),
     (RANKING_VERSION, 6, Part::Body(Definition::has_links_or_hidden_features)),
     (RANKING_VERSION, 6, Part::Body(|of| matches!(of, Definition::OnDemandView(view) if needs_ranking_version(view)))),
+    (ENCODERS_VERSION, 7, Part::Body(|of| of.on_demand().is_some_and(needs_encoders_version))),
 ];
 
 /// The first cluster version that supports a definition, not counting its extensions.
@@ -65,7 +66,7 @@ mod tests {
 
     #[test]
     fn released_backup_formats_do_not_change() {
-        assert_eq!([1, 10, 11, 12, 13, 14, 18].map(super::backup_format), [1, 1, 2, 3, 4, 5, 5]);
+        assert_eq!([1, 10, 11, 12, 13, 14, 18, 23].map(super::backup_format), [1, 1, 2, 3, 4, 5, 5, 6]);
     }
 
     #[test]
@@ -85,6 +86,8 @@ mod tests {
             ("round(at, 1)", 19, 17),
             ("pow(at, 2)", 19, 19),
             ("pi()", 19, 19),
+            ("hash_bucket(at, 8)", 24, 17),
+            ("ordinal(at, missing)", 24, 17),
             ("at || at", 19, 19),
             ("hour(at AT TIME ZONE 'UTC')", 19, 19),
         ] {

@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cost::Work;
+use super::encoders::{Encoder, HASH_BUCKET, HASH_BUCKETS_MAX, ONE_HOT, TABLE_FUNCTIONS, Table, usage};
 use super::functions::{INT_TO_FLOAT, Implementation, Parameter, VARIADIC, canonical, is_null, names, overloads};
 use super::lists::{self, item_type, scalar_type};
 use super::math::ROUND_DECIMAL;
-use super::parser::{CAST_FLOAT32, NodeKind, parse};
+use super::parser::{CAST_FLOAT32, Node, NodeKind, parse};
 use super::program::{Output, Source, Step};
+use super::scaling::Scaling;
 use super::time::check_zones;
 use super::{ExpressionError, ITEMS_PER_OPERATION, OPERATIONS_MAX, STRING_COMPARISON_OPERATIONS};
+use crate::model::encoders::VIEW_ONE_HOT_COLUMNS_MAX;
 use crate::model::on_demand::OnDemandFeature;
 use crate::values::types::{FeatureType as T, ItemType};
 use crate::values::value::Value;
@@ -24,7 +27,11 @@ type Operand = Option<(usize, T)>;
 pub(super) struct Compiler<'a> {
     /// Keys, stored features and inputs by name, with their declared types.
     pub names: BTreeMap<&'a str, (Source, T)>,
+    pub tables: BTreeMap<&'a str, Table>,
+    /// The tables and on-demand features that an expression has referred to.
+    pub used: BTreeSet<String>,
     pub steps: Vec<Step>,
+    /// The on-demand features, including hidden ones.
     pub outputs: Vec<Output>,
     /// The number of steps that build strings.
     pub buffers: usize,
@@ -38,6 +45,7 @@ pub(super) struct Compiler<'a> {
     sources: BTreeSet<Source>,
     /// The extra cost of operations on arrays and strings, which counts toward the limit in addition to their steps.
     extra_operations: usize,
+    one_hot_columns: usize,
 }
 
 /// The type that a column has in expressions, if it can be used. Widening a feature does not change it.
@@ -56,8 +64,14 @@ impl Compiler<'_> {
         let text = &feature.expression;
         let (nodes, mut operands) = (parse(text)?, Vec::<Operand>::new());
         check_zones(text, &nodes)?;
-        for node in &nodes {
+        let table_calls = nodes.iter().filter_map(Node::as_call).filter(|call| TABLE_FUNCTIONS.contains(&call.0));
+        let table_names = BTreeSet::from_iter(table_calls.flat_map(|call| call.1.iter().skip(1).copied()));
+        for (at, node) in nodes.iter().enumerate() {
             let operand = match &node.kind {
+                NodeKind::Name(_) if table_names.contains(&at) => Ok(None),
+                NodeKind::Call(name, arguments) if TABLE_FUNCTIONS.contains(&name.as_str()) => {
+                    self.table_call(name, arguments, &nodes, &operands)
+                }
                 NodeKind::Literal(value) => Ok(self.literal(value)),
                 NodeKind::Name(name) => self.name(name),
                 NodeKind::Call(name, nodes) => self.call(name, &Vec::from_iter(nodes.iter().map(|at| operands[*at]))),
@@ -68,15 +82,72 @@ impl Compiler<'_> {
                 return Err(ExpressionError::at(text, node.offset, message));
             }
         }
-        let Some((step, ty)) = operands.pop().flatten().filter(|(_, ty)| item_type(*ty).is_none()) else {
+        self.fuse_scaling(&nodes, &operands);
+        let is_one_hot = matches!(nodes.last().and_then(Node::as_call), Some((ONE_HOT, _)));
+        let Some((step, ty)) = operands.pop().flatten().filter(|(_, ty)| is_one_hot || item_type(*ty).is_none()) else {
             return Err(ExpressionError::at(text, 0, "the result must be a number, Bool, String or Timestamp"));
         };
         let ty = match nodes.last().map(|root| &root.kind) {
             Some(NodeKind::Call(name, _)) if name == CAST_FLOAT32 => T::Float32,
             _ => ty,
         };
-        self.outputs.push(Output { name: feature.name.clone(), ty, sources: std::mem::take(&mut self.sources), step });
+        let (name, sources) = (feature.plain_name().to_owned(), std::mem::take(&mut self.sources));
+        self.outputs.push(Output { name, ty, sources, step });
         Ok(())
+    }
+
+    /// Replaces the last step if the expression is a [`Scaling`]. The others stay, and count toward the limit.
+    fn fuse_scaling(&mut self, nodes: &[Node], operands: &[Operand]) {
+        let constant = |node: usize| match operands[node]? {
+            (step, T::Float64) => self.number_at(step).map(f64::from_le_bytes),
+            _ => None,
+        };
+        if let Some((node, scaling)) = Scaling::recognize(nodes, constant)
+            && let (Some((argument, T::Int64 | T::Float64)), Some(&Some((last, _)))) = (operands[node], operands.last())
+        {
+            self.steps[last] = Step::Scale(scaling, argument);
+        }
+    }
+
+    fn table_call(
+        &mut self,
+        function: &str,
+        arguments: &[usize],
+        nodes: &[Node],
+        operands: &[Operand],
+    ) -> Result<Operand, String> {
+        let (step, ty) = arguments.first().and_then(|value| operands[*value]).ok_or_else(|| usage(function))?;
+        let mut tables = Vec::new();
+        for argument in &arguments[1..] {
+            let NodeKind::Name(name) = &nodes[*argument].kind else { return Err(usage(function)) };
+            tables
+                .push(self.tables.get(name.as_str()).ok_or_else(|| format!("{}, not `{name:.64}`", usage(function)))?);
+            self.used.insert(name.clone());
+        }
+        let encoder = Encoder::with_tables(function, &tables, ty)?;
+        if let T::FixedArray { items } = encoder.result_type() {
+            self.one_hot_columns += usize::from(items);
+        }
+        if self.one_hot_columns > VIEW_ONE_HOT_COLUMNS_MAX {
+            return Err(format!("the view exceeds the limit of {VIEW_ONE_HOT_COLUMNS_MAX} one-hot columns"));
+        }
+        let step = self.convert(Some((step, ty)), encoder.argument_type(ty));
+        Ok(self.encode(encoder, step))
+    }
+
+    fn hash_call(&mut self, arguments: &[Operand]) -> Result<Operand, String> {
+        if let &[Some((value, T::String | T::Int64)), Some((buckets, T::Int64))] = arguments
+            && let Some(Ok(buckets @ 1..=HASH_BUCKETS_MAX)) =
+                self.number_at(buckets).map(|bytes| u32::try_from(i64::from_le_bytes(bytes)))
+        {
+            return Ok(self.encode(Encoder::Hash(buckets), value));
+        }
+        Err(format!("`{HASH_BUCKET}` takes a String or an integer, and a literal from 1 to {HASH_BUCKETS_MAX}"))
+    }
+
+    fn encode(&mut self, encoder: Encoder, argument: usize) -> Operand {
+        let ty = encoder.result_type();
+        Some((self.push(Step::Encode(encoder, argument)), ty))
     }
 
     fn literal(&mut self, value: &Value) -> Operand {
@@ -93,7 +164,11 @@ impl Compiler<'_> {
     fn name(&mut self, name: &str) -> Result<Operand, String> {
         if let Some(earlier) = self.outputs.iter().find(|output| output.name == name) {
             self.sources.extend(&earlier.sources);
+            self.used.insert(name.to_owned());
             return Ok(expression_type(earlier.ty).map(|ty| (earlier.step, ty)));
+        }
+        if self.tables.contains_key(name) {
+            return Err(format!("table {name} can only follow the value in {}", TABLE_FUNCTIONS.join(", ")));
         }
         let &(source, ty) = self.names.get(name).ok_or_else(|| {
             format!("`{name:.64}` is not a stored feature, a key, an input or an earlier on-demand feature of the view")
@@ -109,6 +184,7 @@ impl Compiler<'_> {
     fn call(&mut self, name: &str, arguments: &[Operand]) -> Result<Operand, String> {
         match (name, arguments) {
             ("now", []) => return Ok(Some((self.load(Source::Now, T::Timestamp), T::Timestamp))),
+            (HASH_BUCKET, _) => return self.hash_call(arguments),
             ("pi", []) => return Ok(self.literal(&Value::Float64(std::f64::consts::PI))),
             ("IS NULL", &[Some((step, T::Array(_)))]) => {
                 self.tests_array_for_null = true;

@@ -25,6 +25,8 @@ pub(super) const DECIMAL_NS: u64 = 300;
 const LONG_DIVISION_NS: u64 = 1_000;
 /// Per byte of a string that is searched or built.
 const SCAN_BYTE_NS: u64 = 10;
+/// A binary search in the largest constant table.
+const TABLE_SEARCH_NS: u64 = 200;
 const ARRAY_ITEM_NS: u64 = 4;
 /// The speed of comparing and copying.
 pub(crate) const BYTES_PER_NS: u64 = 4;
@@ -198,12 +200,22 @@ pub(super) fn estimate<'a>(
                 excess = excess.max(call.arguments.iter().map(|of| of.longest).sum());
                 size
             }
+            Step::Encode(ref encoder, argument) => {
+                let call = Call::new([argument; 3], &sizes, rows);
+                cpu_ns += call.scan_ns() + call.rows * TABLE_SEARCH_NS;
+                match encoder.result_type() {
+                    T::FixedArray { items } => Size::in_every_row(4 * u64::from(items), rows),
+                    _ => Size::default(),
+                }
+            }
+            Step::Scale(..) | Step::Skip => Size::default(),
         };
         sizes.push(size);
     }
     let built = built.min(STRINGS_BYTES_MAX + excess);
     let returned = outputs.iter().filter(|of| of.ty == T::String).map(|of| sizes[of.step].total).sum::<u64>();
-    let (returned, values) = (returned.min(STRINGS_BYTES_MAX), outputs.len() as u64 * rows);
+    let arrays = outputs.iter().filter(|of| matches!(of.ty, T::FixedArray { .. })).map(|of| sizes[of.step].total);
+    let (returned, values) = (returned.min(STRINGS_BYTES_MAX) + arrays.sum::<u64>(), outputs.len() as u64 * rows);
     cpu_ns += built * SCAN_BYTE_NS + values * LOAD_NS + returned;
     // A buffer that grows by doubling has up to twice the size of its contents.
     Cost::new(cpu_ns, bytes + 2 * built + values * RANGE_BYTES + returned)

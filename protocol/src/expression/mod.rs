@@ -12,6 +12,9 @@ mod char_set;
 mod compiler;
 pub(crate) mod cost;
 mod decimal;
+#[cfg(test)]
+mod encoder_tests;
+mod encoders;
 mod filter;
 mod functions;
 mod lexer;
@@ -22,6 +25,7 @@ pub(crate) mod predicate;
 mod program;
 mod record;
 mod scalar;
+mod scaling;
 mod strings;
 #[cfg(test)]
 mod tests;

@@ -5,13 +5,16 @@ use std::collections::BTreeSet;
 
 use super::compiler::{Compiler, expression_type};
 use super::cost::{Cost, Growth, Work, estimate};
+use super::encoders::{Encoder, Table};
 use super::functions::{Arguments, Kernel};
 use super::lists::ListKernel;
+use super::scaling::Scaling;
 use super::strings::{Builder, Strings};
 use super::vector::{OutputColumn, Vector};
 use super::{ExpressionError, STRING_RESULT_BYTES_MAX};
 use crate::model::catalog::{KeyColumn, check_description};
-use crate::model::on_demand::{INPUTS_MAX, ON_DEMAND_FEATURES_MAX, OnDemand, RequestInput};
+use crate::model::encoders::ConstantTable;
+use crate::model::on_demand::{INPUTS_MAX, ON_DEMAND_FEATURES_MAX, OnDemand, OnDemandFeature, RequestInput};
 use crate::values::types::{FeatureType, ItemType};
 use crate::wire::codec::{DecodeError, check_name};
 
@@ -24,7 +27,7 @@ pub(super) const ROWS_PER_POLL: usize = 256;
 pub struct Program {
     definition: OnDemand,
     keys: Vec<KeyColumn>,
-    steps: Vec<Step>,
+    pub(super) steps: Vec<Step>,
     /// The number of steps that build strings.
     buffers: usize,
     tests_array_for_null: bool,
@@ -62,6 +65,10 @@ pub(super) enum Step {
     List(ListKernel, [usize; 3], [ItemType; 2]),
     /// With the index of its buffer.
     Build(Builder, [usize; 3], usize, Growth),
+    Encode(Encoder, usize),
+    Scale(Scaling, usize),
+    /// No result depends on it.
+    Skip,
 }
 
 /// Why on-demand features are invalid.
@@ -115,17 +122,27 @@ impl Program {
     ) -> Result<Self, CompileError> {
         let mut compiler = Compiler::default();
         compiler.names.extend(stored.into_iter().enumerate().map(|(at, (name, ty))| (name, (Source::Stored(at), ty))));
-        check(definition, compiler.names.keys().copied().collect())?;
+        let tables = definition.tables()?;
+        check(definition, &tables, compiler.names.keys().copied().collect())?;
+        compiler.tables.extend(tables.iter().map(|table| (table.name(), Table::new(table))));
         for (at, input) in definition.inputs.iter().enumerate() {
             compiler.names.insert(&input.name, (Source::Input(at), input.ty));
         }
         for (at, key) in (definition.inputs.len()..).zip(keys) {
             compiler.names.entry(&key.name).or_insert((Source::Input(at), key.ty.as_feature_type()));
         }
-        for feature in &definition.features {
-            compiler.add(feature).map_err(|error| CompileError::Expression(feature.name.clone(), error))?;
+        for feature in definition.expressions() {
+            compiler.add(feature).map_err(|error| CompileError::Expression(feature.plain_name().into(), error))?;
         }
-        let Compiler { steps, buffers, tests_array_for_null, outputs, .. } = compiler;
+        let Compiler { mut steps, buffers, tests_array_for_null, mut outputs, used, .. } = compiler;
+        let hidden = definition.expressions().filter(|of| of.is_hidden()).map(OnDemandFeature::plain_name);
+        let mut needed = tables.iter().map(ConstantTable::name).chain(hidden.clone());
+        if let Some(unused) = needed.find(|name| !used.contains(*name)) {
+            let what = "a table or hidden on-demand feature";
+            return Err(DecodeError::invalid(what, format!("unused ({unused})"), "that an expression uses it").into());
+        }
+        outputs.retain(|output| hidden.clone().all(|name| name != output.name));
+        skip_unused(&mut steps, &outputs);
         Ok(Self { definition: definition.clone(), keys: keys.to_vec(), steps, buffers, tests_array_for_null, outputs })
     }
 
@@ -146,7 +163,7 @@ impl Program {
         &self.definition
     }
 
-    /// The features, in the order of the definition.
+    /// The [returned](OnDemand::returned) features, in the order of the definition.
     pub fn outputs(&self) -> &[Output] {
         &self.outputs
     }
@@ -205,16 +222,38 @@ impl Program {
                     let strings = Strings::build(*builder, arguments, &mut bytes_left, is_interrupted)?;
                     buffers[*buffer].get_or_init(|| strings).vector()
                 }
+                Step::Encode(encoder, argument) => {
+                    scan([&vectors[*argument]; 3], &|v| encoder.apply(v[0]), is_interrupted)?
+                }
+                Step::Scale(scaling, argument) => scaling.apply(&vectors[*argument]),
+                Step::Skip => Vector::Bool(Vec::new()),
             });
         }
         let string_bytes = self.outputs.iter().map(|output| match &vectors[output.step] {
-            Vector::Bytes(values) => values.iter().flatten().map(|value| value.len()).sum(),
+            Vector::Bytes(values) if output.ty == FeatureType::String => {
+                values.iter().flatten().map(|value| value.len()).sum()
+            }
             _ => 0,
         });
         if string_bytes.sum::<usize>() > STRING_RESULT_BYTES_MAX {
             return Err(ResultTooLarge.into());
         }
         Ok(self.outputs.iter().map(|output| OutputColumn::encode(output.ty, &vectors[output.step])).collect())
+    }
+}
+
+/// Skips the constants and operations that a [`Scaling`] has replaced.
+fn skip_unused(steps: &mut [Step], outputs: &[Output]) {
+    let mut needed = BTreeSet::from_iter(outputs.iter().map(|output| output.step));
+    for (at, step) in steps.iter_mut().enumerate().rev() {
+        match step {
+            Step::Constant(..) | Step::Call(..) if !needed.contains(&at) => *step = Step::Skip,
+            Step::Call(_, arguments, _) | Step::List(_, arguments, _) | Step::Build(_, arguments, ..) => {
+                needed.extend(*arguments);
+            }
+            Step::Encode(_, argument) | Step::Scale(_, argument) => _ = needed.insert(*argument),
+            Step::Load(..) | Step::Constant(..) | Step::Skip => {}
+        }
     }
 }
 
@@ -243,7 +282,17 @@ fn scan<'a>(
 }
 
 /// Checks everything except the expressions. `names` are those of the stored features.
-fn check<'a>(OnDemand { inputs, features }: &'a OnDemand, mut names: BTreeSet<&'a str>) -> Result<(), DecodeError> {
+fn check<'a>(
+    definition: &'a OnDemand,
+    tables: &'a [ConstantTable],
+    mut names: BTreeSet<&'a str>,
+) -> Result<(), DecodeError> {
+    definition.check_entries()?;
+    let (inputs, features) = (&definition.inputs, Vec::from_iter(definition.expressions()));
+    let values_of = definition.fitted_on().map(|fit| fit.values_of).unwrap_or_default();
+    if let Some(unknown) = values_of.iter().find(|name| !names.contains(name.as_str())) {
+        return Err(DecodeError::invalid("a name in `values_of`", unknown, "a stored feature of the view"));
+    }
     if !(1..=ON_DEMAND_FEATURES_MAX).contains(&features.len()) {
         let allowed = format!("1 to {ON_DEMAND_FEATURES_MAX}");
         return Err(DecodeError::invalid("the number of on-demand features", features.len(), allowed));
@@ -251,12 +300,15 @@ fn check<'a>(OnDemand { inputs, features }: &'a OnDemand, mut names: BTreeSet<&'
     if inputs.len() > INPUTS_MAX {
         return Err(DecodeError::invalid("the number of inputs", inputs.len(), format!("at most {INPUTS_MAX}")));
     }
-    for name in inputs.iter().map(|input| &input.name).chain(features.iter().map(|feature| &feature.name)) {
+    for name in inputs.iter().map(|input| input.name.as_str()).chain(features.iter().map(|of| of.plain_name())) {
         let what = "the name of an input or on-demand feature";
         check_name(what, name)?;
         if !names.insert(name) {
             return Err(DecodeError::invalid(what, name, "a name that is unique in the view"));
         }
+    }
+    if let Some(table) = tables.iter().find(|table| !names.insert(table.name())) {
+        return Err(DecodeError::invalid("the name of a table", table.name(), "a name that is unique in the view"));
     }
     for RequestInput { name, ty } in inputs {
         if expression_type(*ty).is_none() || matches!(ty, FeatureType::Decimal128 { .. }) {

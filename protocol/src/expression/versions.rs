@@ -1,7 +1,8 @@
-//! Finds the forms that need [`RANKING_VERSION`]. It sees no catalog, so each form must be recognizable from its text.
+//! Finds the forms that need a newer cluster version. It sees no catalog, so each must be recognizable from its text.
 
 use std::collections::BTreeSet;
 
+use super::encoders::{HASH_BUCKET, TABLE_FUNCTIONS};
 use super::functions::{FUNCTIONS, canonical, names};
 use super::lexer::Names;
 use super::parser::{Node, NodeKind, parse, parse_with};
@@ -19,7 +20,14 @@ pub(crate) fn needs_ranking_version(OnDemandView { view, on_demand }: &OnDemandV
         _ => calls_newer_function(&node) || matches!(node.as_call(), Some(("round", [_, _]))),
     };
     inputs.iter().any(|input| matches!(input.ty, FeatureType::Array(_)))
-        || features.iter().flat_map(|of| parse(&of.expression).unwrap_or_default()).any(is_newer)
+        || on_demand.expressions().flat_map(|of| parse(&of.expression).unwrap_or_default()).any(is_newer)
+}
+
+/// Whether a view has a table, a hidden on-demand feature, the record of a fit, or a function of encoders.
+pub(crate) fn needs_encoders_version(on_demand: &OnDemand) -> bool {
+    let is_newer = |node: Node| node.as_call().is_some_and(|of| of.0 == HASH_BUCKET || TABLE_FUNCTIONS.contains(&of.0));
+    on_demand.has_prefixed_entries()
+        || on_demand.features.iter().flat_map(|of| parse(&of.expression).unwrap_or_default()).any(is_newer)
 }
 
 /// The cluster version that the expressions of a source need.

@@ -5,6 +5,7 @@
 pub mod about;
 pub(crate) mod aggregate;
 pub mod catalog;
+pub mod encoders;
 pub mod evolution;
 pub mod feature;
 pub mod field_path;

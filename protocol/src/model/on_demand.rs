@@ -42,7 +42,8 @@ crate::wire_struct!(OnDemandFeature { name, expression, description });
 pub struct OnDemand {
     /// The request inputs.
     pub inputs: Vec<RequestInput>,
-    /// The features. In a result they follow the stored features, in this order.
+    /// The features. In a result they follow the stored features, in this order. A view with
+    /// [encoders](crate::encoders) has other entries too, which [`Self::returned`] leaves out.
     pub features: Vec<OnDemandFeature>,
 }
 crate::wire_struct!(OnDemand { inputs: list, features: list });

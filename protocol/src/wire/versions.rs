@@ -73,5 +73,8 @@ pub const ISOLATION_VERSION: u32 = 22;
 /// From this cluster version on, a cluster compares itself with its records in object storage after a full restart, and
 /// projects have their own writer sessions.
 pub const RECOVERY_VERSION: u32 = 23;
+/// From this cluster version on, views can have constant tables, hidden on-demand features and the functions of
+/// [encoders](crate::encoders).
+pub const ENCODERS_VERSION: u32 = 24;
 /// The lowest and highest cluster version that this release supports.
-pub const SUPPORTED_VERSIONS: (u32, u32) = (FIRST_VERSION, RECOVERY_VERSION);
+pub const SUPPORTED_VERSIONS: (u32, u32) = (FIRST_VERSION, ENCODERS_VERSION);

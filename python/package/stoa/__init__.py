@@ -6,7 +6,7 @@ client.group("shop/products@1").write(frame)
 client.view("shop/rank@1").get({"product_id": [1, 2]}).to_pandas()
 """
 
-from . import _native, types
+from . import _native, encoders, types
 from ._answer import Answer, Status
 from ._buffered_writer import BufferedWriter, FailedRows
 from ._client import Client, connect
@@ -29,6 +29,7 @@ from .definitions import (
     Feature,
     FeatureGroup,
     FeatureView,
+    FittedOn,
     Grant,
     Lookup,
     OnDemandFeature,
@@ -77,6 +78,7 @@ __all__ = [
     "Feature",
     "FeatureGroup",
     "FeatureView",
+    "FittedOn",
     "Forbidden",
     "Gap",
     "Grant",
@@ -105,6 +107,7 @@ __all__ = [
     "ViewFeature",
     "WriteReport",
     "connect",
+    "encoders",
     "local",
     "to_yaml",
     "types",

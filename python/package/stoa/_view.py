@@ -20,6 +20,8 @@ from .errors import InvalidInput, NotFound, Unavailable, _from_code, _from_messa
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
+    from .definitions import FeatureView
+    from .encoders import Encoder
     from .offline._training.compare import Comparison
     from .offline._training.training_set import TrainingSet
 
@@ -137,6 +139,26 @@ class View(Handle[_native.View]):
             current_values=current_values,
         )
         return training.build(self._link, self, labels_with(labels, file_options), time, options)
+
+    def fit(
+        self,
+        training: "TrainingSet | Any",
+        encoders: "Iterable[Encoder]",
+        *,
+        rows: Any = None,
+        version: int | None = None,
+    ) -> "FeatureView":
+        """Fits encoders, and returns the definition of a version of this view that applies them. It changes nothing.
+
+        training: a named training set of this view, from DuckDB or Spark.
+        encoders: from `stoa.encoders`. The new version returns their results instead of the features that they encode.
+        rows: the part to fit on, as one boolean per label, or a condition on Spark. Default: all.
+        version: the new version. Default: the one after this view's.
+        """
+        with importing:
+            from .offline._fitting.fit import fit
+
+        return fit(self, training, encoders, rows, version)
 
     def compare(self, *, keys: int = 1000, progress: Progress = True) -> "Comparison":
         """Recomputes a sample of `keys` keys per feature group from history, and explains each difference."""

@@ -324,6 +324,11 @@ impl Catalog {
         if is_permitted {
             return BTreeSet::new();
         }
+        self.personal_features(group)
+    }
+
+    /// The positions of a feature group's personal features.
+    pub(crate) fn personal_features(&self, group: &FeatureGroup) -> BTreeSet<u16> {
         let annotations =
             [self.about(&subject_of(group)), self.hidden(group.id).and_then(|hidden| hidden.about.as_ref())];
         annotations.into_iter().flatten().flat_map(|about| about.personal_features(group)).collect()

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use stoa_protocol::FeatureGroup;
 use stoa_protocol::access::{Access, EVERYBODY};
 use stoa_protocol::data_health::{Problem, kind};
+use stoa_protocol::encoders::PersonalFeatures;
+use stoa_protocol::{FeatureGroup, FeatureView};
 
 use crate::access::permissions::Principal;
 use crate::error::name_list;
-use crate::state::{Catalog, KnownSource, subject_of};
+use crate::state::{Catalog, KnownSource, KnownView, subject_of};
 
 /// The principal of HTTP callers without credentials, on nodes that admit them.
 const GUEST: &str = "guest";
@@ -49,6 +50,22 @@ impl Catalog {
                 return notice(reason, cause, &remedy);
             }
         }
+        for KnownView { view, on_demand, .. } in self.readers(group.id) {
+            let Some(fit) = on_demand.as_ref().and_then(|of| of.fitted_on()) else { continue };
+            let read = view.features.iter().filter(|of| of.group == group.id && fit.values_of.contains(&of.name));
+            let copied = &personal & &BTreeSet::from_iter(read.map(|of| of.feature));
+            if !copied.is_empty() {
+                let holder = match view.project == *project {
+                    true => format!("view {}", view.full_name()),
+                    false => format!("a view of project {}", view.project),
+                };
+                let cause = format!(
+                    "`personal` does not fully protect {}: the definition of {holder} has values of it in its constants.",
+                    names(&copied)
+                );
+                return notice("constants", cause, "Fit the encoders again as a new version, and drop that view.");
+            }
+        }
         let probed = &personal & &BTreeSet::from_iter(group.event_id()?.columns);
         if probed.is_empty() {
             return None;
@@ -59,6 +76,17 @@ impl Catalog {
             names(&probed)
         );
         notice("event_id", cause, "Identify events by a feature that is not personal, in a new version.")
+    }
+
+    /// The personal features among those that a view reads.
+    pub fn personal_in_view(&self, view: &FeatureView) -> PersonalFeatures {
+        let mut personal = PersonalFeatures::default();
+        for group in self.groups_of(view) {
+            let positions = self.personal_features(group);
+            let read = view.features.iter().filter(|of| of.group == group.id && positions.contains(&of.feature));
+            personal.names.extend(read.map(|of| of.name.clone()));
+        }
+        personal
     }
 
     /// Whether the caller may learn which events were duplicates. That tells which event IDs are stored.

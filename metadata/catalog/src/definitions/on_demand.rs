@@ -5,7 +5,7 @@
 
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::expression::Program;
-use stoa_protocol::on_demand::OnDemand;
+use stoa_protocol::on_demand::{OnDemand, OnDemandFeature};
 use stoa_protocol::requirements::version_of;
 use stoa_protocol::versions::RANKING_VERSION;
 use stoa_protocol::{DecodeError, ErrorBody, FeatureView, Reader, Wire};
@@ -77,9 +77,9 @@ impl Catalog {
         let program = Program::compile_with_keys(on_demand, stored, &view.keys)
             .or_else(|error| bad_request(format!("view {name}: {error}")))?;
         // Keys, inputs and features are columns of one table in a training set.
-        let inputs = on_demand.inputs.iter().map(|input| &input.name);
-        let mut names = inputs.chain(on_demand.features.iter().map(|feature| &feature.name));
-        match names.find(|name| view.keys.iter().any(|key| key.name == **name)) {
+        let inputs = on_demand.inputs.iter().map(|input| input.name.as_str());
+        let mut names = inputs.chain(on_demand.expressions().map(OnDemandFeature::plain_name));
+        match names.find(|name| view.keys.iter().any(|key| key.name == *name)) {
             Some(key) => {
                 bad_request(format!("view {name}: {key} is a key column; rename the input or on-demand feature"))
             }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::expression::{Output, Program, Source};
 use stoa_protocol::message::{GroupRequest, ViewRequest};
+use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::search::{LineageAnswer, LineageRequest, Link};
 use stoa_protocol::view::ViewFeature;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureView};
@@ -119,6 +120,11 @@ impl Catalog {
                 Some(role) => above.extend(through_lookup(from, view, role)),
                 None => above.extend(is_selected(&read.name).then(|| Link { from, to: view_name(view) })),
             }
+        }
+        if let Some(fit) =
+            self.on_demand(view).and_then(OnDemand::fitted_on).filter(|_| outputs.clone().next().is_some())
+        {
+            above.insert(Link { from: format!("fitted on training set {}", fit.training_set), to: view_name(view) });
         }
         let above = above.into_iter().collect();
         Ok(LineageAnswer { name: view_name(view), above, below: self.models_of(view) })

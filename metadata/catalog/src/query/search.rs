@@ -143,7 +143,7 @@ impl SearchIndex {
             Subject::View(name) => {
                 let Some(known) = catalog.view_named(&name.project, &name.name, name.version) else { return };
                 let mut text = fields(&name.name, &[&name.project], &known.view.description);
-                for feature in known.on_demand.iter().flat_map(|on_demand| &on_demand.features) {
+                for feature in known.on_demand.iter().flat_map(|on_demand| on_demand.returned()) {
                     text.extend([
                         (TAG_WEIGHT, feature.name.clone()),
                         (DESCRIPTION_WEIGHT, feature.description.clone()),

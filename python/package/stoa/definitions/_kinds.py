@@ -265,6 +265,18 @@ class OnDemandFeature:
     expression: str
     _: KW_ONLY
     description: str | None = None
+    hidden: bool | None = None
+    """Later expressions can use it, but reads do not return it."""
+
+
+@dataclass(frozen=True)
+class FittedOn:
+    """The training set that a view's constants come from, as `View.fit` records it."""
+
+    training_set: str
+    rows: int
+    values_of: Sequence[str] | None = None
+    """The stored features of which the constants contain values."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -278,6 +290,9 @@ class FeatureView(_Versioned):
     on_demand: Sequence[OnDemandFeature] | None = None
     drift_interval: timedelta | str | None = None
     """How often it is compared with its newest named training set, or `"never"`. The default is 10 minutes."""
+    tables: Mapping[str, Sequence[str | float | None]] | None = None
+    """Named lists of constants for expressions, such as vocabularies."""
+    fitted_on: FittedOn | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

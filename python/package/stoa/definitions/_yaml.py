@@ -37,6 +37,8 @@ def _document(definition: object, kind: str) -> dict[str, Any]:
         mapping["features"] = [feature for given in definition.features for feature in _features(given)]
         if isinstance(definition.inputs, Mapping):
             mapping["inputs"] = [{"name": name, "type": of} for name, of in definition.inputs.items()] or None
+        if isinstance(definition.tables, Mapping):
+            mapping["tables"] = [{"name": name, "values": of} for name, of in definition.tables.items()] or None
     elif isinstance(definition, Source):
         mapping["project"] = definition.full_name.partition("/")[0]
     return mapping

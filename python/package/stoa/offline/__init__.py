@@ -11,6 +11,7 @@ Callers reach this package through `Group.history` (`_history.py`), `View.traini
     _repair     refills, rebuilds and rollbacks of the online store
     _writes     backfills and offline-only feature groups
     _training   training sets
+    _fitting    the constants of encoders
 
 The folders' `__init__.py` files import nothing, so that Arrow, Delta Lake, DuckDB and Spark load only when needed.
 """

@@ -15,6 +15,7 @@ use stoa_protocol::drift::{DriftInterval, IgnoreDrift};
 use stoa_protocol::escape;
 use stoa_protocol::expression::Program;
 use stoa_protocol::extension::Extension;
+use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::statistics::RowStatistics;
 use stoa_protocol::{ErrorCode, Feature, FeatureGroup, FeatureView, OnExpired, Storage, Value};
 use stoa_runtime::operator::REQUEST_LIMIT;
@@ -214,12 +215,29 @@ fn add_on_demand(program: &Program, as_text: &mut String, as_json: &mut serde_js
     as_json["inputs"] =
         inputs.iter().map(|of| serde_json::json!({"name": of.name, "type": of.ty.to_string()})).collect();
 
-    let features = program.definition().features.iter().cloned().zip(program.outputs());
+    let features = program.definition().returned().cloned().zip(program.outputs());
     let rows = features.map(|(of, output)| [of.name, output.ty.to_string(), of.expression, of.description]);
     let mut table = new_table(["on-demand feature", "type", "expression", "description"]);
     *as_text += &format!("\n{}", table.add_rows(rows.clone()));
     let fields = ["name", "type", "expression", "description"];
     as_json["on_demand"] = rows.map(|row| serde_json::Value::from_iter(fields.into_iter().zip(row))).collect();
+    add_encoders(program.definition(), as_text, as_json);
+}
+
+fn add_encoders(definition: &OnDemand, as_text: &mut String, as_json: &mut serde_json::Value) {
+    for feature in definition.expressions().filter(|feature| feature.is_hidden()) {
+        *as_text += &usage::line("hidden", &format!("{} = {}", feature.plain_name(), feature.expression));
+        as_json["hidden_on_demand"][feature.plain_name()] = feature.expression.as_str().into();
+    }
+    for table in definition.tables().unwrap_or_default() {
+        *as_text += &usage::line("table", &format!("{}, length {}", table.name(), table.values().len()));
+        as_json["tables"][table.name()] = table.values().iter().map(stoa_definitions::constant_as_json).collect();
+    }
+    if let Some(fit) = definition.fitted_on() {
+        *as_text += &usage::line("fitted on", &format!("{} rows of training set {}", fit.rows, fit.training_set));
+        as_json["fitted_on"] =
+            serde_json::json!({"training_set": fit.training_set, "rows": fit.rows, "values_of": fit.values_of});
+    }
 }
 
 /// Older nodes have no statistics, so a failure only prints a warning and the definition is still shown.

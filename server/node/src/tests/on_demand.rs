@@ -8,7 +8,9 @@ use stoa_protocol::backup::{BackupCommand, CatalogEntry, CatalogExport, ExportRe
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::{ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
 use stoa_protocol::message::{Kind, ViewAnswer, ViewRequest};
-use stoa_protocol::versions::EXPRESSIONS_VERSION;
+use stoa_protocol::operations::CLIENT_VERSION;
+use stoa_protocol::tagged::Tagged;
+use stoa_protocol::versions::{ENCODERS_VERSION, EXPRESSIONS_VERSION};
 use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, Value};
 use stoa_raft::metadata::MetadataCommand;
 use stoa_raft::metadata::command::Definitions;
@@ -115,6 +117,37 @@ async fn reads_follow_new_expressions_and_never_hide_an_outage() {
     }
     let unavailable = (ValueStatus::Unavailable, None);
     assert_eq!(read(&view, Duration::from_millis(50)).await.unwrap(), [unavailable, present(10), unavailable]);
+}
+
+#[tokio::test]
+async fn encoders_refuse_older_clients_and_never_hide_an_outage() {
+    let mut cluster = Cluster::formed(1, 3).await;
+    let client = client(&cluster).await;
+    let encoded = "
+{kind: feature_view, project: shop, name: encoded, version: 1, entities: [item],
+ features: [{group: shop/row@1, feature: number, hidden: true}],
+ on_demand: [{name: filled, expression: 'CAST(coalesce(number, 2.5) AS Float32)'}, {name: hot, expression: 'one_hot(number, t)'}],
+ tables: [{name: t, values: [7, null]}]}";
+    assert_eq!(MetadataCommand::Change(replacement(encoded)).version(), ENCODERS_VERSION);
+    apply(&client, &format!("{CATALOG}---{encoded}")).await;
+    let mut request = Tagged::from(ViewRequest { project: "shop".into(), name: "encoded".into(), version: 1 });
+    request.fields.set(CLIENT_VERSION, Some(&(ENCODERS_VERSION - 1)));
+    let error: ErrorBody = untagged(&cluster, client.catalog_version(), Kind::View, &request).await;
+    assert!(error.message.contains("cluster version 24; upgrade this client"), "{error}");
+
+    let (view, mut rows) = (client.view("shop/encoded@1").await.unwrap(), Rows::new(&["id"]));
+    rows.push(&[1.into()]).unwrap();
+    let matrix = async |deadline| {
+        let answer = view.get(&rows, &ReadOptions { deadline, ..ReadOptions::default() }).await.unwrap();
+        let mut matrix = Vec::new();
+        answer.append_matrix(&Vec::from_iter(answer.columns()), -9.0, &mut matrix).unwrap();
+        matrix
+    };
+    assert_eq!(matrix(LIMIT).await, [2.5, 0.0, 1.0]);
+    for node in 1..=3 {
+        cluster.stop(node).await;
+    }
+    assert_eq!(matrix(Duration::from_millis(50)).await, [-9.0; 3]);
 }
 
 #[tokio::test]

@@ -80,6 +80,7 @@ class SparkJob:
         labels, rows = self._labels.alias("l"), engine.frame(self._joined.relation).alias("r")
         frame = labels.join(rows, functions.expr(f"l.{ROW} = r._row")).orderBy(f"l.{ROW}").selectExpr(*columns)
         frame.training_report = self._joined.report
+        frame.training_name, frame.training_definition = name, self._view
         self.close()
         return frame
 
@@ -93,7 +94,7 @@ class SparkJob:
             for batch in batches:
                 inputs = [iter(batch[name].to_pylist()) for name in evaluator.inputs]
                 for part in evaluator.evaluate(pa.table(batch), inputs):
-                    yield from part.to_batches()
+                    yield from _with_lists(part).to_batches()
 
         engine, joined, quote = self._engine, self._joined, self._engine.quote
         columns = ["l._row", "l._time", *(f"r.{quote(name)}" for name in evaluator.stored)]
@@ -108,3 +109,9 @@ class SparkJob:
         relation = engine.store(f"SELECT * FROM {joined.relation} r JOIN {computed} c USING (_row)")
         engine.drop(joined.relation, computed)
         return replace(joined, relation=relation, columns=[*joined.columns, *evaluator.outputs])
+
+
+def _with_lists(rows: pa.Table) -> pa.Table:
+    """Spark has no arrays of a fixed size."""
+    kinds = [pa.list_(kind.value_type) if pa.types.is_fixed_size_list(kind) else kind for kind in rows.schema.types]
+    return rows.cast(pa.schema(zip(rows.column_names, kinds, strict=True)))

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import math
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from html import escape
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
+import numpy as np
 import pandas as pd
 import pyarrow as pa
+from numpy.typing import DTypeLike, NDArray
 
 from ..._answer import pandas_of, polars_of
-from ..._arrow import type_of
+from ..._arrow import matrix, type_of
 from ..._progress import Progress
+from ...errors import InvalidInput
 from .._engines.duckdb import DuckDB
 from . import statistics as statistics_module
 from .export import write_parquet
@@ -70,6 +74,17 @@ class TrainingSet:
         """Returns a polars DataFrame. Requires the polars package."""
         return polars_of(self.to_arrow())
 
+    def to_numpy(
+        self, columns: Sequence[str] | None = None, *, dtype: DTypeLike | None = None, missing: float = math.nan
+    ) -> NDArray[Any]:
+        """Returns the matrix that `Answer.to_numpy` gives for these features. It has none of the labels' columns."""
+        names = self._joined.columns if columns is None else [columns] if isinstance(columns, str) else list(columns)
+        if unknown := [name for name in names if name not in self._joined.columns]:
+            raise InvalidInput(f"{self.view} has no feature {unknown[0]}; available: {', '.join(self._joined.columns)}")
+        if dtype is None:
+            dtype = np.float32 if all(_fits_float32(self._types[name]) for name in names) else np.float64
+        return np.concatenate([matrix(part.select(names), dtype, missing) for part in self._features()])
+
     def to_parquet(self, path: str | os.PathLike[str], *, progress: Progress = True) -> None:
         """Writes or replaces one Parquet file, local or `s3://BUCKET/KEY`, atomically and in bounded memory.
 
@@ -125,6 +140,10 @@ def batch_rows(types: Iterable[pa.DataType]) -> int:
 def _cast(column: pa.ChunkedArray, kind: pa.DataType) -> pa.Array | pa.ChunkedArray:
     # pyarrow can crash when it casts lists without any item to a fixed size.
     return pa.nulls(len(column), kind) if column.null_count == len(column) else column.cast(kind)
+
+
+def _fits_float32(kind: pa.DataType) -> bool:
+    return kind in (pa.bool_(), pa.int8(), pa.int16(), pa.float32()) or pa.types.is_fixed_size_list(kind)
 
 
 def _bytes_of(kind: pa.DataType) -> int:

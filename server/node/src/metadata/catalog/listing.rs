@@ -71,7 +71,7 @@ fn item(catalog: &Catalog, who: &Principal, name: String, known: &Entry<'_>) -> 
         Entry::View(known @ KnownView { view, on_demand, .. }) if catalog.may_see_view(who, view) => CatalogItem {
             keys: view.keys.clone(),
             of: catalog.groups_of(view).map(FeatureGroup::full_name).collect(),
-            features: (known.returned_features() + on_demand.as_ref().map_or(0, |of| of.features.len())) as u32,
+            features: (known.returned_features() + on_demand.as_ref().map_or(0, |of| of.returned().count())) as u32,
             ..plain(ItemKind::View, name, &view.description)
         },
         Entry::Source(source) if catalog.may_see(who, &Subject::Source(name.clone())) => CatalogItem {

@@ -5,6 +5,7 @@ use stoa_protocol::backup::CatalogExport;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::DefinitionsAnswer;
 use stoa_protocol::checks::GROUP_CHECKS;
+use stoa_protocol::encoders::PERSONAL;
 use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::listing::{ItemKind, ListAnswer};
 use stoa_protocol::loads::{INTERRUPTED_AFTER_US, Load, LoadOutcome};
@@ -15,8 +16,8 @@ use stoa_protocol::requirements::version_of;
 use stoa_protocol::search::{FoundKind, SearchAnswer};
 use stoa_protocol::tagged::{Tag, Tagged, TaggedFields};
 use stoa_protocol::versions::{
-    AGGREGATES_VERSION, EXPRESSIONS_VERSION, EXTENSIONS_VERSION, QUALITY_VERSION, RANKING_VERSION, SOURCES_VERSION,
-    SUPPORTED_VERSIONS,
+    AGGREGATES_VERSION, ENCODERS_VERSION, EXPRESSIONS_VERSION, EXTENSIONS_VERSION, QUALITY_VERSION, RANKING_VERSION,
+    SOURCES_VERSION, SUPPORTED_VERSIONS,
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire};
 
@@ -45,7 +46,9 @@ pub(crate) fn encode_view(
     if client_version < Some(SUPPORTED_VERSIONS.1) {
         check_definitions(&catalog.view(view.view.id).map(|known| known.to_definition()), client_version)?;
     }
+    let personal = (client_version >= Some(ENCODERS_VERSION)).then(|| catalog.personal_in_view(&view.view));
     let (hidden, mut response) = (catalog.hidden_features(&view.view), Tagged::from(view));
+    response.fields.set(PERSONAL, personal.as_ref());
     response.fields.set(ON_DEMAND, on_demand);
     response.fields.set(HIDDEN, Some(&hidden).filter(|hidden| !hidden.is_empty()));
     Ok(response.to_bytes())

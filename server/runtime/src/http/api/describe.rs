@@ -130,7 +130,7 @@ struct OnDemandFeature {
 
 impl OnDemandFeature {
     fn all(program: &Program) -> Vec<Self> {
-        let features = program.definition().features.iter().cloned().zip(program.outputs());
+        let features = program.definition().returned().cloned().zip(program.outputs());
         features
             .map(|(of, output)| Self {
                 name: of.name,
