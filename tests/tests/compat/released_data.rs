@@ -550,14 +550,36 @@ async fn directories_of_version_23_open_with_an_external_record_and_a_takeover()
     tokio::time::timeout(4 * LIMIT, opens("version-23", more)).await?
 }
 
+const ENCODED_READ: &str = "get fitted/codes@1 shirt_id=1 --deadline-ms 20000";
+/// 24, followed by the color's position, the bucket of that, and the color's hash.
+const ENCODED_DIGITS: &str = "2422512";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_version_24_open_with_encoders() -> anyhow::Result<()> {
+    let more = async |dir: &Path| {
+        expect_output(dir, ENCODED_READ, 0, ENCODED_DIGITS).await?;
+        expect_output(dir, "lineage fitted/codes@1.total", 0, "training set fitted/may").await
+    };
+    tokio::time::timeout(4 * LIMIT, opens("version-24", more)).await?
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_6_restores() -> anyhow::Result<()> {
-    let cluster = start("released_backup_6", PROGRAM, 1).await?;
-    let file = std::fs::File::open(repository("tests/fixtures/backup-6.tar.zst"))?;
+    restores(6, CHAINED_READ, CHAINED_SUM).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_format_7_restores() -> anyhow::Result<()> {
+    restores(7, ENCODED_READ, ENCODED_DIGITS).await
+}
+
+async fn restores(format: u8, read: &str, expected: &str) -> anyhow::Result<()> {
+    let cluster = start(&format!("released_backup_{format}"), PROGRAM, 1).await?;
+    let file = std::fs::File::open(repository(&format!("tests/fixtures/backup-{format}.tar.zst")))?;
     tar::Archive::new(zstd::Decoder::new(file)?).unpack(cluster.dir())?;
     at_latest_version(&administrator(cluster.seeds(), &cluster.certs()).await?).await?;
-    run(&cluster, &["restore", "backup-6"]).await?.succeeded()?;
-    let read = run(&cluster, &CHAINED_READ.split(' ').collect::<Vec<_>>()).await?;
-    ensure!(read.succeeded()?.printed(CHAINED_SUM));
+    run(&cluster, &["restore", &format!("backup-{format}")]).await?.succeeded()?;
+    let read = run(&cluster, &read.split(' ').collect::<Vec<_>>()).await?;
+    ensure!(read.succeeded()?.printed(expected));
     Ok(())
 }
