@@ -98,6 +98,41 @@ def test_expectations_become_checks_or_are_reported(cluster):
     assert "checks:" not in imported(runValidation=False).stdout
 
 
+@pytest.fixture(scope="module")
+def transformations(tmp_path_factory):
+    if not (python := os.environ.get("STOA_TEST_HOPSWORKS_PYTHON")):
+        pytest.skip("STOA_TEST_HOPSWORKS_PYTHON names no Python with requirements-hopsworks.txt")
+    script, env = Path(__file__).with_name("hopsworks_transformations.py"), {"HOME": tmp_path_factory.mktemp("home")}
+    return json.loads(subprocess.check_output([python, script], env=env))
+
+
+def test_built_in_transformations_give_the_values_of_hopsworks(cluster, transformations):
+    export, rows, expected = (transformations[part] for part in ("export", "rows", "expected"))
+    done = run("hopsworks", json.dumps(export).replace("shop_featurestore", "goods_featurestore"))
+    assert not left_out(done) and "winsorize_price_ has the defaults" in done.stderr
+    cluster.apply(done.stdout)
+    key = cluster.key("goods", "writer")
+    assert cluster.ask("POST", "/v1/groups/goods/goods@1/write", key, json={"rows": rows}).ok
+    asked = {"keys": {"id": [row["id"] for row in rows]}, "linearizable": True}
+    found = cluster.ask("POST", "/v1/views/goods/goods_transformed@1/read", key, json=asked).json()["rows"]
+    assert set(found[0]["values"]) == {"kept", *expected}
+    for name, values in expected.items():
+        wanted = [pytest.approx(value, rel=1e-12) if isinstance(value, float) else value for value in values]
+        assert [row["values"][name] for row in found] == wanted, name
+
+
+def test_transformations_are_converted_together_or_not_at_all(transformations):
+    export = transformations["export"]
+    custom = json.dumps(export).replace('"name": "winsorize"', '"name": "mine"')
+    for text, why in (
+        (json.dumps(export | {"transformationStatistics": None}), "lacks the min"),
+        (custom, "mine is not"),
+    ):
+        done = run("hopsworks", text)
+        assert left_out(done) == {"feature view goods@1, transformations"} and why in done.stderr
+        assert "kind: feature_view" in done.stdout and "goods_transformed" not in done.stdout
+
+
 def test_serving_keys_are_not_guessed():
     done = run("hopsworks", json.dumps({**json.loads(HOPSWORKS)[0], "servingKeys": None}))
     assert left_out(done) == {"feature view rank@1"} and "servingKeys" in done.stderr

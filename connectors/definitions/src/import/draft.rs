@@ -181,7 +181,7 @@ impl Draft {
 }
 
 /// Distinct names for the features of a view. A link must also differ from the keys that callers pass.
-fn feature_names(picks: &[Pick]) -> Vec<String> {
+pub(super) fn feature_names(picks: &[Pick]) -> Vec<String> {
     let links = BTreeSet::from_iter(picks.iter().flat_map(|pick| pick.links.values()));
     let keys = BTreeSet::from_iter(picks.iter().flat_map(|pick| pick.keys.values()).map(String::as_str));
     let mut taken = BTreeSet::new();

@@ -2,6 +2,8 @@
 //! (docs/guides/hopsworks.md).
 
 mod joins;
+mod statistics;
+mod transformations;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +12,8 @@ use stoa_protocol::FeatureType;
 use stoa_protocol::about::FullName;
 
 use self::joins::{Column, Join, join_of, joins};
-use super::draft::{Draft, Pick};
+use self::transformations::Transformed;
+use super::draft::{Draft, Pick, feature_names};
 use super::{expectations, list, sanitize, text};
 
 /// Converts Hopsworks exports into definitions.
@@ -152,11 +155,17 @@ impl<'a> Export<'a> {
             }
         }
         labels.iter().for_each(|label| draft.note(of, format!("the label {} is not served", text(&label["name"]))));
-        draft.note_ignored(of, view, &["transformationFunctions", "loggingEnabled", "maxFeatureAgeSecs", "tags"]);
+        draft.note_ignored(of, view, &["loggingEnabled", "maxFeatureAgeSecs", "tags"]);
         draft.note_ignored(of, &view["query"], &["filter"]);
         joins[1..].iter().flat_map(Join::differences).for_each(|difference| draft.note(of, difference));
         let fields = json!({"description": draft.description(of, view), "tags": tags});
-        draft.view(of, self.name(view)?, &picks, fields)
+        let name = self.name(view)?;
+        draft.view(of, name.clone(), &picks, fields)?;
+        if !list(&view["transformationFunctions"]).is_empty() {
+            draft
+                .attempt(&format!("{of}, transformations"), |draft, of| transformed_view(draft, of, view, name, picks));
+        }
+        Ok(())
     }
 
     /// The selected features with their names, followed by the links that were not selected, which are hidden.
@@ -176,6 +185,33 @@ impl<'a> Export<'a> {
         }
         Ok(picks)
     }
+}
+
+/// Adds a second view, because the clients of Hopsworks expect the untransformed values from the first.
+fn transformed_view(
+    draft: &mut Draft,
+    of: &str,
+    view: &Json,
+    name: FullName,
+    mut picks: Vec<Pick>,
+) -> Result<(), String> {
+    if let Some((pick, _)) =
+        picks.iter().zip(feature_names(&picks)).find(|(of, name)| !of.is_hidden && of.name != *name)
+    {
+        return Err(format!("{} had to be renamed; fit encoders on a training set instead", pick.name));
+    }
+    let Transformed { on_demand, tables, replaced, notes, .. } =
+        Transformed::of(view, feature_names(&picks).into_iter())?;
+    notes.iter().for_each(|note| draft.note(of, note));
+    if on_demand.is_empty() {
+        return Ok(());
+    }
+    picks.iter_mut().for_each(|pick| pick.is_hidden |= replaced.contains(&pick.name));
+    let name = FullName { name: format!("{:.52}_transformed", name.name), ..name };
+    let fields = json!({"description": draft.description(of, view), "on_demand": on_demand, "tables": tables});
+    draft.view(of, name.clone(), &picks, fields)?;
+    draft.note(of, format!("view {name} returns them; check its constants for personal values"));
+    Ok(())
 }
 
 fn type_of(hive: &str) -> Result<String, String> {
