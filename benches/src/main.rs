@@ -33,8 +33,8 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 use crate::scenarios::{
-    against, aggregates, backup, catalog, chains, changes, clients, cluster, fanout, federation, file_load, http,
-    ingest, neighbor, python, rebuild, sales_day, smoke, start, workloads,
+    against, aggregates, backup, catalog, chains, changes, clients, cluster, encoders, fanout, federation, file_load,
+    http, ingest, neighbor, python, rebuild, sales_day, smoke, start, workloads,
 };
 
 /// Benchmarks of Stoa.
@@ -85,6 +85,8 @@ enum Subcommands {
     Aggregates(aggregates::AggregatesBench),
     /// Compare a chained lookup with two separate reads.
     Chains(chains::ChainsBench),
+    /// Measure what 20 encoders add to a read.
+    Encoders(encoders::EncodersBench),
     /// Compare HTTP reads with the native client, Feast and an echo server; measure native reads under abusive HTTP
     /// traffic.
     Http(http::HttpBench),
@@ -155,6 +157,7 @@ fn main() -> ExitCode {
         Subcommands::Ingest(bench) => bench.run(),
         Subcommands::Aggregates(bench) => bench.run(),
         Subcommands::Chains(bench) => bench.run(),
+        Subcommands::Encoders(bench) => bench.run(),
         Subcommands::Http(bench) => bench.run(),
         Subcommands::HttpEcho(server) => server.run(),
         Subcommands::Python(bench) => bench.run(),

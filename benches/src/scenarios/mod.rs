@@ -11,6 +11,7 @@ pub mod chains;
 pub mod changes;
 pub mod clients;
 pub mod cluster;
+pub mod encoders;
 pub mod fanout;
 pub mod federation;
 pub mod file_load;
