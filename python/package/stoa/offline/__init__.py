@@ -12,6 +12,7 @@ commands in `__main__.py`. Each folder imports only folders that are listed abov
     _writes     backfills and offline-only feature groups
     _training   training sets
     _scoring    scoring sets
+    _fitting    the constants of encoders
 
 The folders' `__init__.py` files import nothing, so that Arrow, Delta Lake, DuckDB and Spark load only when needed.
 """
