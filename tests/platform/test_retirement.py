@@ -269,6 +269,17 @@ def test_if_unused_refuses_and_a_plain_drop_warns(shared: Cluster, caller: str) 
     expect("group", "was recently read by admin", if_unused=False, is_dropped=True)
 
 
+def test_if_unused_keeps_a_feature_group_whose_view_has_lost_its_grant(shared: Cluster) -> None:
+    team, theirs = Team(shared, "lender"), "borrower/rank@1"
+    shared.apply(project("borrower"), grant("lender/rank", "borrower"), view("borrower/rank", "lender/rank.n"))
+    shared.must("drop", "view", team.rank)
+    shared.must("drop", "grant", team.rank, "--to", "borrower")
+    code, output = shared.run("drop", "group", team.rank, "--if-unused")
+    assert code == 1 and f"has views that a drop deletes: {theirs}" in output, output
+    shared.must("drop", "view", theirs)
+    shared.must("drop", "group", team.rank, "--if-unused")
+
+
 def test_a_drop_in_a_terminal_asks_if_the_view_is_in_use(team: Team) -> None:
     drop, question = ("drop", "view", team.rank), f"Drop view {team.rank}? [y/N]"
     assert converse(team.cluster, drop).code == 0

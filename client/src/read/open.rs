@@ -30,8 +30,9 @@ impl<T: Transport> Client<T> {
     pub async fn view(&self, name: &str) -> Result<View<T>, ReadError> {
         let full_name = FullName::parse("the name of a view", name)?;
         let client = Box::pin(self.find_view(name)).await.map_err(|error| view_not_opened(name, error))?;
+        let version = client.catalog_version();
         let definition = client.view_definition(name).await?;
-        let (notice, version) = (definition.fields.value(DEPRECATED)?, client.catalog_version());
+        let notice = definition.fields.value(DEPRECATED)?;
         let mut view = client.open_view(&definition).await?.following_name();
         view.deprecation = Some(DeprecationWatch::start(view.clone(), full_name, notice, version));
         Ok(view)

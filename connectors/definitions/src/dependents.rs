@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use stoa_client::{Client, Droppable, Usage};
+use stoa_client::{AdminError, Client, Droppable, Usage};
 use stoa_env::Transport;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::escape;
@@ -30,7 +30,18 @@ impl Dependents {
             Droppable::Group(name) => FullName::parse("the name", name).ok().map(Subject::Group),
             Droppable::Source(_) | Droppable::Grant { .. } => None,
         };
-        Self::of_all(client, subject.as_slice(), deadline).await.pop().unwrap_or_default()
+        let mut found = Self::of_all(client, subject.as_slice(), deadline).await.pop().unwrap_or_default();
+        if let Some(group @ Subject::Group(_)) = subject {
+            // Views that have lost their grant do not prevent the drop, and are dropped too.
+            found.warnings.extend(match Box::pin(client.review_drop(what, deadline)).await {
+                Ok(review) if review.warnings.is_empty() => None,
+                Ok(review) if review.views.is_empty() => Some(format!("{group} has views that a drop deletes")),
+                Ok(review) => Some(format!("{group} has views that a drop deletes: {}", list(&review.views))),
+                Err(AdminError::Rejected { .. }) => None,
+                Err(error) => Some(format!("{group} could not be checked for views: {error}")),
+            });
+        }
+        found
     }
 
     pub(crate) async fn of_all(client: &Client<impl Transport>, subjects: &[Subject], deadline: Duration) -> Vec<Self> {
@@ -55,7 +66,7 @@ impl Dependents {
     }
 
     fn new(subject: &Subject, usage: &Usage) -> Self {
-        // A feature group is dropped after its views, whose own drops have named their readers.
+        // Readers of a feature group's views belong to those views, which are dropped first or named.
         let is_affected = |reader: &&ReaderStatistics| {
             Duration::from_micros(reader.idle_us) < RECENT
                 && (matches!(subject, Subject::View(_)) || reader.view.is_empty())

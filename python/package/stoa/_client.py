@@ -126,7 +126,8 @@ class Client:
         """Drops a view, a source, or a feature group and its rows. Fails while other definitions depend on it.
 
         Warnings name the recent readers of a view or feature group, and the training sets that are dropped with a
-        view. With `if_unused`, it raises `Conflict` instead and drops nothing.
+        view. With `if_unused`, it raises `Conflict` instead and drops nothing. Only online reads count, and a node
+        knows only those since its start.
 
         For a grant, pass the feature group and the project `to` that holds it. That project's views of the feature
         group stay, and their reads fail until it is granted again. A warning names each.

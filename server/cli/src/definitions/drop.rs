@@ -109,7 +109,8 @@ enum Target {
 /// What to do if a view or feature group has dependents.
 #[derive(Debug, Clone, Copy, Default, Args)]
 struct InUse {
-    /// Fail if it was read in the last 8 days or has named training sets, or if that cannot be checked.
+    /// Fail if it was read online in the last 8 days, has named training sets, or a node does not respond. A
+    /// node knows only the readers since its start.
     #[arg(long)]
     if_unused: bool,
     /// Do not ask for confirmation.

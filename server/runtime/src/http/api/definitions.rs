@@ -238,10 +238,10 @@ async fn changes(caller: &ApiCaller, query: DeleteQuery, payload: RequestBody) -
 }
 
 #[derive(Default, Deserialize, IntoParams)]
-#[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct DropQuery {
-    /// Fail with 409 if it has recent readers or named training sets, or if that cannot be checked.
+    /// Fail with 409 if it has recent online readers or named training sets, or if a node does not respond. A node knows
+    /// only the readers since its start.
     if_unused: Option<bool>,
 }
 
