@@ -58,6 +58,7 @@ VIEW = stoa.FeatureView(
         stoa.OnDemandFeature("initial", "left(brand, 1)"),
         stoa.OnDemandFeature("domain", "split_part(email, '@', 2)"),
         stoa.OnDemandFeature("shard", "id % 3"),
+        stoa.OnDemandFeature("one_income", "CASE WHEN stock = 7 THEN income ELSE 0.0 END"),
     ],
 )
 
@@ -208,7 +209,7 @@ def flattened(rows):
 
 
 def test_rust_python_http_and_training_sets_give_the_same_matrix(client, encoded, matrix):
-    assert list(encoded.features)[:4] == ["flat", "end", "shard", "price_scaled"]
+    assert list(encoded.features)[:5] == ["flat", "end", "shard", "one_income", "price_scaled"]
     assert matrix.shape == (KEYS, 23) and np.isnan(matrix).any()
     answer = encoded.get(LABELS, inputs={"budget": BUDGET}, timeout=60)
     np.testing.assert_array_equal(answer.to_numpy(dtype=np.float32), matrix)
@@ -295,6 +296,7 @@ def test_personal_values_and_keys_do_not_become_constants(view, training):
         (Ordinal("id"), "id is a key"),
         (StandardScale("id"), "id is a key"),
         (OneHot("shard"), "depends on the key id"),
+        (StandardScale("one_income"), "depends on the personal feature income"),
     ]:
         with pytest.raises(stoa.InvalidInput, match=cause) as refusal:
             view.fit(training, [encoder])
@@ -304,6 +306,20 @@ def test_personal_values_and_keys_do_not_become_constants(view, training):
     few = pd.concat([LABELS[:19]] * 3 + [LABELS[-1:]])
     with pytest.raises(stoa.InvalidInput, match="at least 20 keys; the rows have 19"):
         view.fit(view.training_set(few, time="at", name="few"), [Impute("income")])
+
+
+def test_the_mean_of_one_value_is_recorded_as_that_value(view, training):
+    fitted = view.fit(training, [StandardScale("flat"), StandardScale("price")], rows=LABELS.id < TRAINED)
+    assert fitted.fitted_on.values_of == ["flat"]
+
+
+def test_a_null_category_must_come_last(view, training):
+    with pytest.raises(stoa.InvalidInput, match="None must be the last"):
+        view.fit(training, [Ordinal("stock", categories=[3, None, 1])])
+
+
+def test_a_category_may_be_a_noncharacter(client, view, training):
+    client.apply(view.fit(training, [Ordinal("color", categories=["\ufffe", "\uffff"])], version=77))
 
 
 def test_a_later_personal_mark_names_the_view_that_has_the_values(client):

@@ -69,7 +69,7 @@ def _lines(name: str, value: object) -> str:
 def _json(value: object) -> str:
     # YAML has no surrogate pairs, so only the characters that it does not accept literally are escaped.
     text = json.dumps(value, default=_plain, ensure_ascii=False)
-    return re.sub("[\x7f-\x9f\u2028\u2029\ufeff]", lambda found: f"\\u{ord(found[0]):04x}", text)
+    return re.sub("[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]", lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 def _plain(value: Any) -> object:

@@ -117,7 +117,7 @@ impl Services {
             }
             ControlKind::Lineage => {
                 let (who, request) = request!(Lineage);
-                catalog.lineage(&request, &who).map(|answer| answer.to_bytes())
+                Ok(self.catalog.lineage(request, who, timeout).await?.to_bytes())
             }
             ControlKind::Facts => {
                 let (who, request) = request!(Facts);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value as Json, json};
 use stoa_catalog::constant_as_json;
 use stoa_protocol::Value;
-use stoa_protocol::encoders::literal;
+use stoa_protocol::encoders::{ONE_HOT_COLUMNS_MAX, literal};
 
 use super::statistics::Statistics;
 use crate::import::draft::free_name;
@@ -81,7 +81,12 @@ impl Transformed {
             "robust_scaler" => quartiles().map(|[low, median, high]| scaled(median, high - low))?,
             "log_transform" => format!("ln({x})"),
             "label_encoder" => format!("ordinal({x}, {})", self.table(&of.unique_values()?)),
-            "one_hot_encoder" => format!("one_hot({x}, {})", self.table(&of.unique_values()?)),
+            "one_hot_encoder" => match of.unique_values()? {
+                values if values.len() > ONE_HOT_COLUMNS_MAX => {
+                    return Err(format!("{x} has more than {ONE_HOT_COLUMNS_MAX} values to encode as one-hot columns"));
+                }
+                values => format!("one_hot({x}, {})", self.table(&values)),
+            },
             "equal_frequency_binner" | "quantile_binner" => self.bins(x, quartiles()?.into()),
             "equal_width_binner" => match (of.number("min")?, of.number("max")?) {
                 (min, max) if min == max => unless_null(x, "0"),

@@ -54,19 +54,29 @@ class Columns:
         if personal := self._personal_sources(name):
             what = "is personal" if personal == [name] else f"depends on the personal feature {personal[0]}"
             raise InvalidInput(f"{name} {what}, so its values must not become constants of a view; {instead}")
-        self.values_of.update(source for source in self._sources_of(name) if source in self._lookup_keys)
+        self._hand_out(name)
         return self._distribution(name)
 
     def averaged(self, name: str) -> Distribution:
         """For constants that are averages over the column."""
         self._refuse_keys(name, "use Hash")
         for source in self._personal_sources(name):
+            if source != name:
+                # An expression can make a mean depend on a single key.
+                raise InvalidInput(f"{name} depends on the personal feature {source}; encode {source} itself")
             if (keys := self._rows.distinct_keys(self._lookup_keys[source], name)) < PERSONAL_KEYS_MIN:
                 raise InvalidInput(
                     f"{source} is personal, so a mean of {name} needs values of at least {PERSONAL_KEYS_MIN} keys; "
                     f"the rows have {keys}"
                 )
-        return self._distribution(name)
+        found = self._distribution(name)
+        if len(found.values) == 1 and not self._personal_sources(name):
+            # The mean is that value. One that enough keys of a personal feature share identifies nobody.
+            self._hand_out(name)
+        return found
+
+    def _hand_out(self, name: str) -> None:
+        self.values_of.update(source for source in self._sources_of(name) if source in self._lookup_keys)
 
     def _sources_of(self, name: str) -> Sequence[str]:
         return self._sources.get(name, [name])

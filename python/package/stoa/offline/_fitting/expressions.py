@@ -65,6 +65,8 @@ class Expressions:
     def _ordinal(self, encoder: Ordinal) -> str:
         column = _categorical(self._column(encoder.feature), encoder)
         categories = _categories(column, encoder.categories)
+        if None in categories[:-1]:
+            raise InvalidInput(f"None must be the last of the categories of {column.name}, because it gets no code")
         if not (values := [value for value in categories if value is not None]):
             return f"CASE WHEN {column.sql} IS NOT NULL THEN -1 END"
         _check_size(column, len(values), TABLE_VALUES_MAX, "")

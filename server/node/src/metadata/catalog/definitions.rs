@@ -15,7 +15,7 @@ use stoa_protocol::limits::NAME_BYTES_MAX;
 use stoa_protocol::memory_quota::MemoryQuota;
 use stoa_protocol::message::ApplyRequest;
 use stoa_protocol::review::{Review, ReviewRequest, ReviewedChange};
-use stoa_protocol::search::{SearchAnswer, SearchRequest};
+use stoa_protocol::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureType, Wire};
 use stoa_raft::COMMAND_BYTES_MAX;
 use stoa_raft::metadata::command::Definitions;
@@ -200,6 +200,17 @@ impl CatalogRequests {
                 index.search(&request, &who)
             })
             .await?
+    }
+
+    /// Lineage compiles the expressions of views, whose tables can be large.
+    pub(crate) async fn lineage(
+        &self,
+        request: LineageRequest,
+        who: Principal,
+        timeout: Duration,
+    ) -> Result<LineageAnswer, ErrorBody> {
+        let state = self.ctx.state();
+        self.tenant(&who).compute_as(Cost::Catalog, timeout, move |_| state.catalog.lineage(&request, &who)).await?
     }
 
     fn tenant(&self, who: &Principal) -> Tenant {
