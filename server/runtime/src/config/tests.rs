@@ -159,7 +159,7 @@ fn each_error_names_the_values_and_the_valid_range() {
             "raft.election_ms_max is 18446744073709551615; expected",
         ),
         (more("raft: {lease_ms: 300}"), "lease_ms"),
-        (GOOD.replace("name: demo", "name: demo, version_max: 24"), "cluster.version_max is 24; expected 1 to 23"),
+        (GOOD.replace("name: demo", "name: demo, version_max: 25"), "cluster.version_max is 25; expected 1 to 24"),
         (more("placement: {lost_after_s: 0}"), "placement.lost_after_s is 0; expected 1 to"),
         (more("capacity: {min_nodes: 5, max_nodes: 4}"), "capacity.min_nodes is 5; expected 1 to 4"),
         (more("log: {segment_mib: 0}"), "log.segment_mib is 0; expected 1 to 256"),
