@@ -70,10 +70,11 @@ def main() -> None:
             java = threads.submit(read, ask, options.rate * options.seconds, options.rate, DEADLINE_MS)
             restarts = restart_until(cluster, java.done, signal.SIGKILL if options.kill else signal.SIGTERM)
     of_java, of_rust = java.result(), rust.result()
-    ratio = of_java["p99_ms"] / (of_rust["p99_us"] / 1e3)
+    rust_p50_ms, rust_p99_ms = of_rust["p50_us"] / 1e3, of_rust["p99_us"] / 1e3
+    ratio = of_java["p99_ms"] / rust_p99_ms
     print(f"{restarts} restarts")
     print(f"Java: p50 {of_java['p50_ms']:.2f} ms, p99 {of_java['p99_ms']:.2f} ms, outcomes {of_java['outcomes']}")
-    print(f"Rust: p50 {of_rust['p50_us'] / 1e3:.2f} ms, p99 {of_rust['p99_us'] / 1e3:.2f} ms, {of_rust['failed']} failed")
+    print(f"Rust: p50 {rust_p50_ms:.2f} ms, p99 {rust_p99_ms:.2f} ms, {of_rust['failed']} failed")
     print(f"ratio of p99: {ratio:.2f}; target {TARGET_RATIO}: {'met' if ratio <= TARGET_RATIO else 'MISSED'}")
 
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use stoa_client::{ReadError, ReadLevel, ReadOptions, Rows, ViewAnswer};
 use stoa_env::{BootTime, Clock, RealClock, RealTransport};
+use stoa_protocol::limits::DEADLINE_US_MAX;
 
 type View = stoa_client::View<RealTransport>;
 
@@ -61,7 +62,9 @@ async fn read_partly_bounded(
     options: &ReadOptions,
     written: &[String],
 ) -> Result<ViewAnswer, ReadError> {
-    let ReadLevel::Local { max_staleness: Some(since_write), .. } = options.level else {
+    // The reads below have shorter deadlines, and so would not reject one that is too long.
+    let is_valid = options.deadline <= Duration::from_micros(DEADLINE_US_MAX);
+    let (ReadLevel::Local { max_staleness: Some(since_write), .. }, true) = (options.level, is_valid) else {
         return read_bounded(view, rows, options).await;
     };
     let started = RealClock.boot();

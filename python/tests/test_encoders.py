@@ -210,7 +210,7 @@ def flattened(rows):
 
 def test_rust_python_http_and_training_sets_give_the_same_matrix(client, encoded, matrix):
     assert list(encoded.features)[:5] == ["flat", "end", "shard", "one_income", "price_scaled"]
-    assert matrix.shape == (KEYS, 23) and np.isnan(matrix).any()
+    assert matrix.shape == (KEYS, 24) and np.isnan(matrix).any()
     answer = encoded.get(LABELS, inputs={"budget": BUDGET}, timeout=60)
     np.testing.assert_array_equal(answer.to_numpy(dtype=np.float32), matrix)
 

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import multiprocessing
 import os
+import pickle
 import re
 import signal
 import subprocess
@@ -284,3 +285,11 @@ def test_a_cluster_that_cannot_be_had_says_why(here: Path) -> None:
 
 def test_a_local_client_knows_its_console(client: stoa.LocalClient) -> None:
     assert f"The console is at {client.console} " in (client.directory / "dev.log").read_text()
+
+
+def test_a_timeout_above_the_limit_is_refused_after_a_write_to_another_project(doubles: stoa.View) -> None:
+    view = pickle.loads(pickle.dumps(doubles))
+    view.get([1])
+    view._link.note_write("elsewhere/g@1")
+    with pytest.raises(stoa.InvalidInput, match="deadline"):
+        view.get([1], timeout=61)

@@ -76,7 +76,8 @@ def test_spark_agrees_with_the_model(here, spark):
     check(10, as_served, here, [62], spark)
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 4))])
+@pytest.mark.full
+@pytest.mark.parametrize("seed", range(4))
 def test_keys_follow_replacements_rollbacks_and_restores(seed):
     table, expected = switches.random_table(seed, switches.WITH_LOADS, 5)
     for at in range(seed, switches.END, 7):

@@ -205,7 +205,7 @@ def test_the_console_shows_all_clusters(home: Cluster, page: Page) -> None:
     expect(page.locator(".results li").first).to_contain_text("in ranking")
     page.goto("/#/project/shop")
     expect(page.locator(".eyebrow")).to_have_text("Project in cluster ranking")
-    page.goto("/#/view/shop/rank@1")
+    page.goto("/#/view/shop/rank@1?tab=lineage")
     expect(page.locator(".summary").first).to_contain_text("Clusterranking")
     expect(page.get_by_role("region", name="Lineage")).to_contain_text("in home")
     page.get_by_role("link", name="Federation").click()

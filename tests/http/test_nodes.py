@@ -212,7 +212,7 @@ def test_revocations_name_the_nodes_that_have_not_confirmed(cluster: Cluster, pa
     hurried = cluster.ask("DELETE", "/v1/views/shop/rank@1", headers={"Stoa-Deadline-Ms": "2900"})
     assert hurried.status_code == 204 and hurried.headers[UNCONFIRMED] == "3"
 
-    page.goto("/#/project/shop")
+    page.goto("/#/project/shop?tab=access")
     press(page, "Revoke key", "Revoke permanently")
     expect(page.get_by_text("This project has no API keys")).to_be_visible()
     expect(page.get_by_role("alert")).to_contain_text("Not confirmed by node 3")
