@@ -1,7 +1,9 @@
 """Most tests share one cluster, and define their own feature groups in it."""
 
 import itertools
+import warnings
 from collections.abc import Iterator
+from contextlib import suppress
 from tempfile import TemporaryDirectory
 from typing import Any
 
@@ -13,6 +15,7 @@ from support import Define
 pytest_plugins = ["package_fixtures"]
 
 _numbers = itertools.count()
+_archived: list[tuple[stoa.Client, stoa.FeatureGroup]] = []
 
 
 @pytest.fixture(scope="session")
@@ -33,9 +36,24 @@ def define(client: stoa.Client) -> Define:
         group = stoa.FeatureGroup(name, project="p", entity=entity, features=columns, **more)
         view = stoa.FeatureView(f"{name}_view", project="p", entities=[entity], features=[group])
         client.apply(entity, group, view)
+        if group.history:
+            _archived.append((client, group))
         return client.group(group), client.view(view)
 
     return define
+
+
+@pytest.fixture(scope="module", autouse=True)
+def drop_archived_groups() -> Iterator[None]:
+    """Each history keeps the archiver and the node polling, which would slow down all later modules."""
+    yield
+    while _archived:
+        client, group = _archived.pop()
+        # A test may have dropped them, or added a definition that depends on them.
+        with warnings.catch_warnings(), suppress(stoa.StoaError):
+            warnings.simplefilter("ignore")
+            client.drop("view", f"p/{group.name}_view@1")
+            client.drop("group", group.full_name)
 
 
 @pytest.fixture(scope="session")
