@@ -248,7 +248,8 @@ def test_java_gives_the_same_matrix(client, encoded, matrix, here):
 
 
 @pytest.mark.full
-def test_spark_fits_the_same_constants_and_gives_the_same_matrix(view, training, encoded, matrix, spark):
+def test_spark_fits_the_same_constants_and_gives_the_same_matrix(view, training, encoded, matrix, spark_cluster):
+    spark = spark_cluster
     frame = view.training_set(spark.createDataFrame(LABELS), time="at", name="june_on_spark")
     encoders = [*ALL, StandardScale("income")]
     fitted, expected = view.fit(frame, encoders, rows=frame.id < TRAINED), view.fit(training, encoders, rows=IS_TRAINED)
