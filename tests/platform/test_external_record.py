@@ -4,6 +4,7 @@ import json
 import shutil
 import signal
 import tarfile
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -89,6 +90,8 @@ def test_a_volume_rollback_brings_nobody_back(cluster: Cluster, backups: str) ->
     people = Shop(cluster)
     assert "no external record" in cluster.must("status")
     cluster.must("backup", backups)
+    for node in cluster.nodes:
+        until(lambda node=node: 'stoa_external_record{state="current"} 1' in cluster.http("/metrics", node=node).body)
     cluster.save_volumes()
     assert people.reads("former") and people.reads("stolen")
     people.revoke_and_erase()
@@ -97,6 +100,34 @@ def test_a_volume_rollback_brings_nobody_back(cluster: Cluster, backups: str) ->
     people.assert_nobody_is_back()
     assert wait_for(cluster, "current") == {"state": "current", "destination": backups, "problem": None}
     assert "external record" not in cluster.until_ok("status")
+
+
+@pytest.mark.full
+def test_a_node_whose_metadata_file_names_no_record_withholds_a_read_that_it_began(
+    cluster: Cluster, backups: str
+) -> None:
+    people = Shop(cluster)
+    cluster.kill()
+    cluster.copy_volumes("node", "early")
+    cluster.up()
+    cluster.must("backup", backups)
+    wait_for(cluster, "current")
+    cluster.save_volumes()
+    people.revoke_and_erase()
+
+    cluster.kill()
+    cluster.copy_volumes("saved", "node")
+    for name in "root-state", "root-changes":
+        (cluster.dir / "node-1" / name).unlink(missing_ok=True)
+        if (cluster.dir / "early-1" / name).exists():
+            shutil.copy(cluster.dir / "early-1" / name, cluster.dir / "node-1")
+    cluster.start(1)
+    until(lambda: cluster.http("/healthz", node=1).status)
+    with ThreadPoolExecutor() as pool:
+        read = pool.submit(cluster.read, SCORES, [1, 2], key=people.owner, node=1, deadline_ms=20_000)
+        cluster.launch()
+        assert read.result() != [10, 20]
+    people.assert_nobody_is_back()
 
 
 @pytest.mark.full

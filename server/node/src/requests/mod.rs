@@ -219,7 +219,8 @@ impl Services {
         if self.metadata.check_timeline(kind, header.map_version).is_err() {
             Box::pin(self.metadata.await_timeline(kind, header.map_version, timeout)).await?;
         }
-        match charge {
+        let early_read = self.metadata.early_read(from, kind, &body);
+        let response = match charge {
             None => self.route(options, from, header, kind, body).await,
             Some(charge) => {
                 let route = |left: Duration| async move {
@@ -228,7 +229,8 @@ impl Services {
                 };
                 Box::pin(self.run_charged(charge, timeout, route)).await
             }
-        }
+        };
+        early_read.map_or(Ok(()), |read| self.metadata.check_early_read(&read)).and(response)
     }
 
     async fn route(

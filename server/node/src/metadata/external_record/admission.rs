@@ -20,9 +20,12 @@ use stoa_raft::metadata::ClusterMetadata;
 use super::ExternalRecord;
 use crate::context::lock;
 use crate::metadata::Metadata;
+use crate::replicas::HostedReplica;
 
 /// How long a node waits for a report of the leader, which gives up on the storage sooner.
 const REPORT_WAIT_MAX: Duration = ExternalRecord::STORAGE_WAIT_MAX.saturating_mul(2);
+/// How long a node then waits for its replicas to apply the deletes of the comparison.
+const REPLICA_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long one request waits before it is refused.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(10);
@@ -47,8 +50,16 @@ struct Restart {
     seen_at: BootTime,
     /// When this node could first have served rows.
     ready_at: Option<BootTime>,
+    /// When this node saw that the comparison was over.
+    compared_at: Option<BootTime>,
     /// Whether this node has served clients since.
     has_admitted: bool,
+}
+
+/// A read that was admitted while the timeline was unconfirmed. The node's copy of the metadata may have been too old to
+/// name the record's destination.
+pub(crate) struct EarlyRead {
+    restart: MapVersion,
 }
 
 impl Metadata {
@@ -98,6 +109,24 @@ impl Metadata {
         Ok(())
     }
 
+    /// Returns what [`Self::check_early_read`] needs, if this request is an early read of a client.
+    #[inline]
+    pub(crate) fn early_read(&self, from: &PeerIdentity, kind: AnyKind, body: &[u8]) -> Option<EarlyRead> {
+        if kind.right() != Permission::Read || !self.is_unconfirmed() {
+            return None;
+        }
+        let (caller, state) = (Caller::get(&mut Reader::new(body)).ok()?, self.ctx.state());
+        let is_node = matches!(self.access.gate.who(from, &caller, &state.catalog), Ok(Principal::Node));
+        (!is_node).then(|| EarlyRead { restart: state.last_restart() })
+    }
+
+    /// Withholds the response if the node has learned meanwhile that the read should have waited.
+    pub(crate) fn check_early_read(&self, read: &EarlyRead) -> Result<(), ErrorBody> {
+        let state = self.ctx.state();
+        let has_missed_comparison = state.last_restart() != read.restart && !self.record.locations(&state).is_empty();
+        if has_missed_comparison || self.awaits_comparison() { Err(self.comparison_pending()) } else { Ok(()) }
+    }
+
     /// Begins to use the record.
     pub(super) fn begin_comparison_wait(&self, configured: Option<String>) {
         {
@@ -127,7 +156,7 @@ impl Metadata {
         last.take_if(|restart| restart.version != version);
         let restart = last.get_or_insert_with(|| {
             let locations = self.expected_locations(&state);
-            Restart { version, is_new, locations, seen_at: now, ready_at: None, has_admitted: false }
+            Restart { version, is_new, locations, seen_at: now, ready_at: None, compared_at: None, has_admitted: false }
         });
         if is_unconfirmed {
             // The copy on disk may have been older than the log.
@@ -150,9 +179,23 @@ impl Metadata {
         if restart.locations.iter().filter_map(wait_max).any(|wait_max| waited < wait_max) {
             return true;
         }
+        if restart.is_new && !restart.has_admitted && !restart.locations.is_empty() {
+            let compared_at = *restart.compared_at.get_or_insert(now);
+            if now.since(compared_at) < REPLICA_WAIT_MAX && self.has_replica_behind(compared_at) {
+                return true;
+            }
+        }
         restart.has_admitted |= !is_unconfirmed;
         self.record.wait.admits_below.store(state.map.version.0 + 1, Ordering::Release);
         false
+    }
+
+    /// Whether a replica may lack writes from before `time`. Those that do ask their leaders for the commit index.
+    fn has_replica_behind(&self, time: BootTime) -> bool {
+        let is_behind = |hosted: &HostedReplica| hosted.freshness.reached(hosted.view.reader().applied()) < Some(time);
+        let behind = self.table.hosted_where(is_behind);
+        behind.iter().for_each(|hosted| hosted.freshness.record_read(self.ctx.now()));
+        !behind.is_empty()
     }
 
     /// The destinations that may have a record: all but those of backups that the nodes have never reached.
