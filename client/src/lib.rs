@@ -9,6 +9,7 @@
 //! | `cluster` | Connections, the partition map, node health and requests to leaders | | |
 //! | `read` | Reads of feature views | `cluster` | |
 //! | `write` | Writes to feature groups | `cluster` | |
+//! | `log` | Feature logging | `read`, `write` | |
 //! | `stream` | Change streams, scans and history | `cluster` | `stream` |
 //! | `admin` | Definitions, nodes, backups, erasures and federation | `cluster`, `write` | `admin` |
 //!
@@ -48,6 +49,7 @@ mod admin;
 mod cluster;
 mod compat;
 pub mod error;
+mod log;
 mod read;
 #[cfg(feature = "stream")]
 mod stream;
@@ -79,6 +81,9 @@ pub use cluster::{budget, client, latency, leaders, peers, retry, routes};
 pub use compat::Facts;
 pub use compat::{multi_get, split};
 pub use error::{AdminError, CallError, ConnectError, ReadError, RowsError, WriteError};
+pub use log::LogCounts;
+pub use log::entry::LogEntry;
+pub use log::logger::{LogError, LogOptions, Logger};
 pub use read::answer::{Column, ValueStatus, ViewAnswer};
 pub use read::columnar::Columnar;
 pub use read::multi_get::{Hedging, ReadStats};

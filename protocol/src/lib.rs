@@ -54,7 +54,7 @@ pub use control::lifecycle::{
 pub use control::multi_cluster::{failover, federation, federation_status};
 pub use control::offline_store::{backlog, history, offline, training};
 pub use model::{about, catalog, encoders, evolution, feature, field_path, lookup, on_demand, quota, source, view};
-pub use options::{drift, extension, freshness, loaded_data, memory_quota, source_shape};
+pub use options::{drift, extension, freshness, loaded_data, logging, memory_quota, source_shape};
 pub use rows::{
     aggregate, batch, columns, key_status, pool, read_hints, recent_writes, row_count, sample, scan, stored_rows,
 };

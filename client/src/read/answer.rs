@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use stoa_env::BootTime;
 use stoa_protocol::expression::OutputColumn;
 use stoa_protocol::position::PartitionPosition;
 use stoa_protocol::read::{ReplicaProgress, RowStatus, SubResponse, SubResponseHeader};
@@ -54,6 +55,8 @@ pub struct ViewAnswer {
     /// The positions and ages in each multi-partition response, sorted by partition. Built on the first call of `age`.
     progress: OnceLock<Vec<Vec<ReplicaProgress>>>,
     pub(crate) timeline: TimelineId,
+    /// When the read began.
+    pub(crate) started: BootTime,
     pub(crate) failure: Option<ErrorBody>,
     pub(crate) computed: Option<Box<Computed>>,
     /// Set until the on-demand features are computed. Meanwhile `plan` includes the hidden features.
@@ -87,6 +90,7 @@ impl ViewAnswer {
             stats,
             progress: OnceLock::new(),
             timeline: TimelineId::NONE,
+            started: BootTime(0),
             failure: None,
             computed: None,
             pending: None,
@@ -260,6 +264,11 @@ impl ViewAnswer {
     /// older than this answer, which gives a session monotonic reads.
     pub fn newest_position(&self) -> Position {
         self.fold_positions(|a, b| a.max(b), false)
+    }
+
+    /// The value of `now()` in the on-demand features, in microseconds since 1970, if they use it or the caller set it.
+    pub fn now_us(&self) -> Option<i64> {
+        self.computed.as_ref()?.now_us
     }
 
     /// The request counts and duration of the read.

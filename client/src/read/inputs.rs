@@ -36,6 +36,11 @@ impl Rows {
         self.inputs.get_or_insert_default().now_us = Some(now_us);
     }
 
+    /// The values that were set for an input.
+    pub(crate) fn input(&self, name: &str) -> Option<&[Value]> {
+        self.inputs.as_ref()?.columns.iter().find(|(known, _)| known == name).map(|(_, values)| &values[..])
+    }
+
     /// The values of a key column, which the read has validated.
     pub(crate) fn key_vector(&self, key: &KeyColumn) -> Vector<'_> {
         let column = self.columns().iter().position(|name| *name == key.name);

@@ -39,6 +39,7 @@ pub(crate) struct OnDemandPlan {
 pub(crate) struct Computed {
     pub plan: Arc<OnDemandPlan>,
     pub columns: Vec<OutputColumn>,
+    pub now_us: Option<i64>,
 }
 
 /// The stored features of a read, before its on-demand features are computed. With it, a server can estimate the
@@ -104,7 +105,7 @@ impl Pending {
                 (0..rows.len()).filter(is_unavailable).for_each(|row| values.set_null(row));
             }
         }
-        answer.computed = Some(Box::new(Computed { plan: self.plan, columns }));
+        answer.computed = Some(Box::new(Computed { plan: self.plan, columns, now_us: self.now_us }));
         if let Some(visible) = self.visible {
             answer.plan = visible;
         }

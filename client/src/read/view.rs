@@ -391,7 +391,7 @@ impl<T: Transport> View<T> {
             deferred.finish(&mut split, &mut responses);
         }
         let mut answer = ViewAnswer::new(self.plan.clone(), split, responses, rows.len(), stats);
-        answer.failure = failure;
+        (answer.started, answer.failure) = (started, failure);
         answer.timeline = shared.timelines.since(stamp);
         if self.on_demand.is_some() || rows.inputs.is_some() {
             answer.pending = self.prepare(rows)?;

@@ -114,6 +114,8 @@ impl Changes {
             known.retain(|known| {
                 ids.contains(&known.id().document()) || of_project(known).is_some_and(|of| projects.contains(of))
             });
+            // A log stays as long as its view does.
+            crate::remove_logs(&mut known, |view| ids.contains(view));
         } else {
             let group = |id| if let DefinitionId::Of(Subject::Group(name)) = id { Some(name) } else { None };
             let groups: Vec<_> = known.iter().map(Definition::id).filter_map(group).collect();

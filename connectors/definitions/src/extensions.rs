@@ -26,6 +26,7 @@ pub(super) fn extensions(
     }
     parser.option(|fields, name| fields.texts(name, VIEW_FEATURES_MAX, |_| Ok(())).map(IgnoreDrift::new));
     parser.option(drift_interval);
+    parser.option(super::logging::logging);
     parser.option(|fields, name| fields.text(name, "a name").map(StreamName::new));
     parser.option(|fields, name| fields.flag(name)?.then(AllowOverlap::default));
     parser.option(|fields, name| (!fields.flag(name)?).then(OfflineOnly::default));

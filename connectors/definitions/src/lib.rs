@@ -28,6 +28,7 @@ mod freshness;
 pub mod import;
 mod kinds;
 mod line_diff;
+mod logging;
 #[cfg(test)]
 mod lookup_tests;
 mod loss;
@@ -49,6 +50,7 @@ pub use dependents::Dependents;
 pub use error::{DefinitionError, DefinitionErrors};
 pub use files::in_order;
 pub use files::{Input, load_files, load_files_extended, load_inputs};
+pub use logging::remove_logs;
 pub use loss::Loss;
 pub use memory::memory_warnings;
 pub use parse::{

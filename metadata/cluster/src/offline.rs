@@ -70,7 +70,7 @@ impl ClusterMetadata {
             changed.for_each(|group| self.set_transition(group.id, Some(transition)));
         }
         if matches!(command, MetadataCommand::Define(_) | MetadataCommand::Change(_)) {
-            catalog.check_offline_groups(before)?;
+            catalog.check_offline_groups(before, self.cluster_version)?;
             self.check_unfilled_aggregates(before)?;
         }
         Ok(())

@@ -241,14 +241,17 @@ impl ClusterMetadata {
                     catalog.set_extensions(definition, extensions)?;
                 }
                 catalog.assign_streams(&before, &definitions.definitions, &mut context)?;
+                catalog.settle_logs(&before, (&definitions.definitions, &[]), &mut context)?;
                 let raised = MapVersion(self.map.version.0 + u64::from(created > 0));
                 Ok(ApplyAnswer { version: raised, created, unchanged }.to_bytes())
             }
             MetadataCommand::Change(request) => {
                 self.place_pools(&request.definitions)?;
                 let (catalog, mut context) = self.catalog_and_context();
+                let before = catalog.clone();
                 let TransactionCounts { changed, unchanged, gone } =
                     catalog.change_extended(request, extensions, &mut context)?;
+                catalog.settle_logs(&before, (&request.definitions, &request.gone), &mut context)?;
                 self.prune_consumers();
                 let version = MapVersion(self.map.version.0 + u64::from(changed + gone > 0));
                 Ok(ChangeAnswer { version, changed, unchanged, gone }.to_bytes())
@@ -258,7 +261,9 @@ impl ClusterMetadata {
             MetadataCommand::Repartition(request) => self.apply_repartition(request),
             MetadataCommand::ReportRepartition(report) => self.report_repartition(report).map(|()| Vec::new()),
             MetadataCommand::Drop(request) => {
+                let before = self.catalog.clone();
                 let dropped = self.catalog.drop_at(request, self.next_id, self.cluster_version)?;
+                self.catalog.check_logs_kept(&before)?;
                 self.prune_consumers();
                 let version = MapVersion(self.map.version.0 + u64::from(dropped > 0));
                 Ok(DropAnswer { version, dropped }.to_bytes())

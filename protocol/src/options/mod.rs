@@ -8,5 +8,6 @@ pub mod drift;
 pub mod extension;
 pub mod freshness;
 pub mod loaded_data;
+pub mod logging;
 pub mod memory_quota;
 pub mod source_shape;

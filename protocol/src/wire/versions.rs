@@ -76,5 +76,8 @@ pub const RECOVERY_VERSION: u32 = 23;
 /// From this cluster version on, views can have constant tables, hidden on-demand features and the functions of
 /// [encoders](crate::encoders).
 pub const ENCODERS_VERSION: u32 = 24;
+/// From this cluster version on, views can have [logs](crate::logging), and nodes accept the rows of offline-only
+/// feature groups.
+pub const LOGGING_VERSION: u32 = 24;
 /// The lowest and highest cluster version that this release supports.
 pub const SUPPORTED_VERSIONS: (u32, u32) = (FIRST_VERSION, ENCODERS_VERSION);

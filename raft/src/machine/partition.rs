@@ -44,6 +44,7 @@ pub struct PartitionMachine {
 /// The lowest cluster version at which a command may be proposed. Older releases cannot decode it.
 fn version_of(command: &Command) -> u32 {
     match command {
+        Command::Append { .. } => stoa_protocol::versions::LOGGING_VERSION,
         Command::SeparateSessions
         | Command::WriteRemainder { group: Some(_), .. }
         | Command::Repartition { transfer: RepartitionStep::Finish(Finish { projects: Some(_), .. }), .. } => {
@@ -259,6 +260,9 @@ impl Machine for PartitionMachine {
         let before = self.partition.time_us();
         let outcome = self.partition.apply(index, &command);
         self.view.apply_results.record(index, &outcome);
+        if let Command::Append { .. } = command {
+            self.view.apply_results.record_appended(index, command.write_bytes() as u64);
+        }
         self.writers.record(&command, &outcome, &self.view);
         self.publish_time(before);
         self.respond(outcome)

@@ -125,6 +125,12 @@ impl Replica {
         self.log.bytes_after(Some(after.0))
     }
 
+    /// The part of [`Self::log_bytes_after`] that has rows of offline-only feature groups. Entries from before the
+    /// snapshot that this process started with do not count.
+    pub fn appended_bytes_after(&self, after: LogIndex) -> u64 {
+        self.apply_results.appended_bytes_after(after)
+    }
+
     /// The lowest index, not below `after`, that is followed by at most `bytes_max` bytes of log.
     pub fn log_within(&self, after: LogIndex, bytes_max: u64) -> LogIndex {
         if self.log_bytes_after(after) <= bytes_max {

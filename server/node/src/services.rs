@@ -63,7 +63,7 @@ impl Services {
         let catalog = CatalogRequests::new(&metadata);
         let memory = MemoryAdmission::new(&table);
         let writes = Writes::new(&metadata, &memory);
-        let streams = ChangeStreams::new(&metadata, &memory);
+        let streams = ChangeStreams::new(&metadata, &writes);
         let reads = Reads::new(&access, &replicas, &streams);
         let maintenance = Maintenance::new(&metadata, &catalog, &writes, &reads);
         let placement = Placement::new(&metadata, &memory, &streams, &maintenance.erasure, &maintenance.health);

@@ -40,6 +40,7 @@ const KIND_REWIND_CLOCK: u8 = 61;
 const KIND_PURGE: u8 = 100;
 pub(crate) const KIND_PACKED: u8 = 121;
 const KIND_SEPARATE_SESSIONS: u8 = 141;
+const KIND_APPEND: u8 = 195;
 const FLAG_STEP: u8 = 1;
 const FLAG_VALUES: u8 = 2;
 const FLAG_GROUP: u8 = 4;
@@ -68,6 +69,7 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///     purge (kind 100):  u64 purge ID, list of u64 feature groups (version 18)
 ///     packed (kind 121):  u64 count, then for each write a u64 length and its command (version 20)
 ///     separate sessions (kind 141):  nothing (version 23)
+///     append (kind 195):  as a write remainder with rows (version 24)
 ///     write remainder:  as a write, but at 40 u64 hash of the original batch, then the remaining rows, if any (version 12)
 ///     copied write:     as a write remainder, with the conversion and zeros to a multiple of 8 before the rows (version 15)
 /// ```
@@ -126,6 +128,17 @@ pub enum Command {
         batch: RowBatch,
         /// The conversion of `batch` for the staged generation, and its result, which is recomputed instead of logged.
         copy: Box<(Retarget, RowBatch)>,
+    },
+    /// Rows of an offline-only feature group. They reach change streams, but are not stored.
+    Append {
+        /// See [`Command::Write`].
+        stamp_us: i64,
+        /// See [`Command::Write`].
+        step: Option<SessionSequence>,
+        /// See [`Command::WriteRemainder`].
+        content: u64,
+        /// The rows.
+        batch: RowBatch,
     },
     /// Several writes.
     Packed(Pack),
@@ -223,6 +236,20 @@ impl Command {
         }
     }
 
+    /// Makes a write leave its rows out of the store. That needs cluster version 24.
+    #[must_use]
+    pub fn unstored(self) -> Self {
+        match self {
+            Self::Write { stamp_us, step, batch } => {
+                Self::Append { stamp_us, step, content: step.map_or(0, |_| content_hash(&batch)), batch }
+            }
+            Self::WriteRemainder { stamp_us, step, content, batch: Some(batch), .. } => {
+                Self::Append { stamp_us, step, content, batch }
+            }
+            other => other,
+        }
+    }
+
     /// Names the feature group in a session's write that has no rows left. That needs cluster version 23.
     #[must_use]
     pub fn with_group(mut self, id: FeatureGroupId) -> Self {
@@ -235,7 +262,10 @@ impl Command {
     /// The batch that the command writes.
     pub fn batch(&self) -> Option<&RowBatch> {
         match self {
-            Self::Write { batch, .. } | Self::WriteByRow { batch, .. } | Self::WriteCopied { batch, .. } => Some(batch),
+            Self::Write { batch, .. }
+            | Self::WriteByRow { batch, .. }
+            | Self::WriteCopied { batch, .. }
+            | Self::Append { batch, .. } => Some(batch),
             Self::WriteRemainder { batch, .. } => batch.as_ref(),
             _ => None,
         }
@@ -258,7 +288,8 @@ impl Command {
             Self::Write { stamp_us, .. }
             | Self::WriteByRow { stamp_us, .. }
             | Self::WriteRemainder { stamp_us, .. }
-            | Self::WriteCopied { stamp_us, .. } => Some(*stamp_us),
+            | Self::WriteCopied { stamp_us, .. }
+            | Self::Append { stamp_us, .. } => Some(*stamp_us),
             _ => None,
         }
     }
@@ -317,6 +348,12 @@ impl Command {
                 out.resize(out.len().next_multiple_of(8), 0);
                 out.extend_from_slice(batch.bytes());
             }
+            Self::Append { stamp_us, step, content, batch } => {
+                out.reserve_exact(self.write_bytes());
+                put_head(KIND_APPEND, step.map_or(0, |_| FLAG_STEP), out);
+                ((*stamp_us, step.unwrap_or(SessionSequence { session: 0, sequence: 0 })), *content).put(out);
+                out.extend_from_slice(batch.bytes());
+            }
             Self::Stamp { stamp_us } => {
                 put_head(KIND_STAMP, 0, out);
                 stamp_us.put(out);
@@ -372,7 +409,7 @@ impl Command {
             KIND_WRITE => FLAG_STEP | FLAG_VALUES,
             KIND_DEFINE => FLAG_VALUES,
             KIND_REMAINDER => FLAG_STEP | FLAG_GROUP,
-            KIND_COPIED => FLAG_STEP,
+            KIND_COPIED | KIND_APPEND => FLAG_STEP,
             _ => 0,
         };
         if flags & !allowed != 0 {
@@ -391,7 +428,7 @@ impl Command {
                 group.check()?;
                 Self::Define(group)
             }
-            KIND_WRITE | KIND_REMAINDER | KIND_COPIED => {
+            KIND_WRITE | KIND_REMAINDER | KIND_COPIED | KIND_APPEND => {
                 let stamp_us = i64::get(&mut input)?;
                 let step = SessionSequence::get(&mut input)?;
                 let no_sequence = SessionSequence { session: 0, sequence: 0 };
@@ -407,6 +444,10 @@ impl Command {
                     });
                 }
                 let content = u64::get(&mut input)?;
+                if kind == KIND_APPEND {
+                    let batch = RowBatch::parse(bytes.slice(input.position()..))?;
+                    return Ok(Self::Append { stamp_us, step, content, batch });
+                }
                 if kind == KIND_COPIED {
                     let retarget = Retarget::get(&mut input)?;
                     input.align(8)?;
@@ -489,6 +530,7 @@ mod tests {
             Command::Define(group.clone()),
             Command::Define(group).by_row(),
             Command::Write { stamp_us: -1, step: None, batch: batch.clone() },
+            Command::Write { stamp_us: 9, step, batch: batch.clone() }.unstored(),
             Command::Write { stamp_us: 9, step, batch: batch.clone() },
             Command::Write { stamp_us: 9, step, batch }.by_row(),
             Command::Stamp { stamp_us: 10 },
@@ -511,7 +553,7 @@ mod tests {
             let back = Command::decode(&bytes).unwrap();
             assert_eq!(format!("{command:?}"), format!("{back:?}"));
             if let Some(batch) = back.batch() {
-                assert_eq!(batch.bytes().as_ptr(), bytes[WRITE_HEADER_BYTES..].as_ptr());
+                assert_eq!(batch.bytes().as_ptr_range().end, bytes.as_ptr_range().end);
             }
         }
     }

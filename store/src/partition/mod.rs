@@ -145,6 +145,15 @@ impl Partition {
                 }
                 outcome
             }
+            Command::Append { stamp_us, step, content, batch } => {
+                self.raise_time(*stamp_us);
+                match self.write_in_session(index, (*step, *content), Err(Some(batch.group())), WriteRule::ByValue) {
+                    Outcome::Wrote(answer) if !answer.repeated => {
+                        Outcome::Wrote(WriteAnswer { applied: batch.rows() as u32, ..answer })
+                    }
+                    outcome => outcome,
+                }
+            }
             Command::Purge { round, groups } => {
                 self.mark_purge(index, *round, groups);
                 Outcome::Noop
@@ -289,7 +298,7 @@ impl Partition {
             | Command::Replace { group, rows, .. }
             | Command::Insert { group, rows, .. } => self.hydrate_restored(*group, rows),
             Command::Noop | Command::Stamp { .. } | Command::Repartition { .. } | Command::Purge { .. } => Ok(()),
-            Command::SeparateSessions | Command::WriteRemainder { batch: None, .. } => Ok(()),
+            Command::SeparateSessions | Command::WriteRemainder { batch: None, .. } | Command::Append { .. } => Ok(()),
             Command::Packed(pack) => pack.writes().iter().try_for_each(|write| self.hydrate_for(write)),
             Command::Define(group) | Command::DefineByRow(group) if self.changes_schema(group) => {
                 self.hydrate_to(group.id, u64::MAX)

@@ -12,7 +12,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("protocol", &["wire", "topology", "values", "model", "expression", "rows", "options", "control", "rpc", "compat"]),
     ("store", &["memory", "index", "layout", "command", "format", "table", "read", "partition", "snapshot", "models"]),
     ("raft", &["runtime", "wal", "log", "snapshot", "machine", "network", "replica"]),
-    ("client", &["cluster", "read", "write", "stream", "admin"]),
+    ("client", &["cluster", "read", "write", "log", "stream", "admin"]),
     (
         "server/node",
         &["context", "access", "replicas", "metadata", "writes", "reads", "maintenance", "placement", "requests"],

@@ -319,12 +319,15 @@ impl Catalog {
 
     /// The positions of the personal features that the caller may not read.
     pub(crate) fn denied_personal(&self, principal: &Principal, group: &FeatureGroup) -> BTreeSet<u16> {
-        let is_permitted = self.role(principal, &group.project) == Some(Role::Owner)
-            || self.access(&group.project).is_none_or(|access| principal.reads_personal(&group.project, access));
-        if is_permitted {
-            return BTreeSet::new();
+        let is_permitted = |project: &str| {
+            self.role(principal, project) == Some(Role::Owner)
+                || self.access(project).is_none_or(|access| principal.reads_personal(project, access))
+        };
+        if group.is_log() {
+            // The projects that own the features decide, as they do for the view.
+            return self.logged_personal(group).filter(|(_, owner)| !is_permitted(owner)).map(|(at, _)| at).collect();
         }
-        self.personal_features(group)
+        if is_permitted(&group.project) { BTreeSet::new() } else { self.personal_features(group) }
     }
 
     /// The positions of a feature group's personal features.
@@ -379,6 +382,17 @@ impl Catalog {
         match self.role(principal, &group.project) >= Some(Role::Writer) {
             true => Ok(()),
             false => self.forbid(principal, &format!("write to feature group {}", group.full_name()), &group.project),
+        }
+    }
+
+    /// Checks the permission to send rows to a node: [`Self::may_log`] for a log, and otherwise [`Self::may_write`].
+    ///
+    /// # Errors
+    /// As for those.
+    pub fn may_send_rows(&self, principal: &Principal, id: FeatureGroupId) -> Result<(), ErrorBody> {
+        match self.stored_group(id).filter(|known| known.group.is_log() && *principal != Principal::Node) {
+            Some(log) => self.may_log(principal, &log.group),
+            None => self.may_write(principal, id),
         }
     }
 

@@ -8,6 +8,8 @@ pub(crate) mod define;
 mod drops;
 pub(crate) mod extensions;
 mod histories;
+mod log_columns;
+mod logs;
 mod lookups;
 mod offline;
 mod on_demand;

@@ -4,6 +4,7 @@ use stoa_protocol::about::Subject;
 use stoa_protocol::extension::Extensions;
 use stoa_protocol::extension::options::OfflineOnly;
 use stoa_protocol::federation::FeatureSet;
+use stoa_protocol::versions::LOGGING_VERSION;
 use stoa_protocol::{ErrorBody, FeatureGroup};
 
 use crate::error::bad_request;
@@ -41,10 +42,11 @@ impl Catalog {
     /// Checks a user's change from `before`. A violation that a restore has caused does not block other changes.
     ///
     /// # Errors
-    /// If it leaves an offline-only feature group without history, or with a source.
-    pub fn check_offline_groups(&self, before: &Self) -> Result<(), ErrorBody> {
-        let is_new = |group: &&FeatureGroup| !before.is_offline(group) || before.check_offline(group).is_ok();
-        self.offline_groups().filter(is_new).try_for_each(|group| self.check_offline(group))
+    /// If it leaves an offline-only feature group without history, or with a source before cluster version 24.
+    pub fn check_offline_groups(&self, before: &Self, cluster_version: u32) -> Result<(), ErrorBody> {
+        let is_new =
+            |group: &&FeatureGroup| !before.is_offline(group) || before.check_offline(group, cluster_version).is_ok();
+        self.offline_groups().filter(is_new).try_for_each(|group| self.check_offline(group, cluster_version))
     }
 
     /// The fingerprint that a mirror and its source must agree on. A mirror that treated an offline-only feature group
@@ -53,9 +55,11 @@ impl Catalog {
         features.fingerprint_for(group) + if self.is_offline(group) { "-offline" } else { "" }
     }
 
-    fn check_offline(&self, group: &FeatureGroup) -> Result<(), ErrorBody> {
-        let problem = match self.sources_of(group.id).next() {
-            Some(source) => format!("cannot have the source {}", source.definition.full_name()),
+    fn check_offline(&self, group: &FeatureGroup, cluster_version: u32) -> Result<(), ErrorBody> {
+        let problem = match self.sources_of(group.id).next().filter(|_| cluster_version < LOGGING_VERSION) {
+            Some(source) => {
+                format!("needs cluster version {LOGGING_VERSION} for the source {}", source.definition.full_name())
+            }
             None if self.history(group.id).is_none() => "needs `history: true`".to_owned(),
             None => return Ok(()),
         };

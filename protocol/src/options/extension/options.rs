@@ -27,6 +27,7 @@ pub(super) const KNOWN: &[Known] = &[
     Known::of::<FeatureFreshness>(),
     Known::of::<crate::options::drift::IgnoreDrift>(),
     Known::of::<crate::options::drift::DriftInterval>(),
+    Known::of::<crate::options::logging::Logging>(),
 ];
 
 /// A link to a definition's documentation or runbook.

@@ -222,6 +222,12 @@ impl RowBatchBuilder {
         Ok(())
     }
 
+    /// Adds an upsert with sequence 0. Nothing is validated: each value must be a valid encoding for its feature.
+    pub fn upsert_encoded(&mut self, key: &[u8], event_time: i64, values: &[Option<&[u8]>]) {
+        assert_eq!(values.len(), self.columns.len(), "a value for each feature of the batch");
+        self.push_encoded(key, (event_time, 0), RowOp::Upsert, |at| values[at]);
+    }
+
     /// Adds the rows at `indexes`, in that order. Nothing is validated: the caller guarantees that the columns match
     /// those of the batch and that the values can be quantized.
     pub fn extend(&mut self, rows: &RowColumns, indexes: &[u32]) {

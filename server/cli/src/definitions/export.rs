@@ -30,7 +30,8 @@ pub struct ExportCommand {
 impl ExportCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let client = self.connect.client().await?;
-        let definitions = client.definitions_extended(&[]).await?;
+        let mut definitions = client.definitions_extended(&[]).await?;
+        stoa_definitions::remove_logs(&mut definitions.base, |_| true);
         let files = files(&definitions, self.only.as_deref());
         if let (Some(project), true) = (&self.only, files.is_empty()) {
             bail!("project {project} does not exist");

@@ -74,7 +74,8 @@ impl Writes {
         let (id, rows) = RowBatch::peek(&bytes)?;
         let tenant = {
             let catalog = &self.ctx.state().catalog;
-            self.access.gate.tenant(catalog, who, project_to_charge(catalog, who, project, id))
+            let tenant = self.access.gate.tenant(catalog, who, project_to_charge(catalog, who, project, id));
+            if is_log(catalog, id) { tenant.of_logs() } else { tenant }
         };
         let _in_progress = tenant.enter(bytes.len())?;
         self.await_election(request.partition, timeout).await;
@@ -83,12 +84,16 @@ impl Writes {
         if epoch.is_some() {
             Box::pin(self.ctx.wait_version(seen_version, timeout / 2)).await?;
         }
-        if let Err(denied) = self.ctx.state().catalog.may_write(who, id) {
+        if let Err(denied) = self.ctx.state().catalog.may_send_rows(who, id) {
             Box::pin(self.authorize_unknown(denied, (who, &tenant), id, seen_version, timeout)).await?;
         }
         let _charged = {
             let catalog = &self.ctx.state().catalog;
-            self.access.gate.charge(catalog, who, project_to_charge(catalog, who, project, id), rows, bytes.len())?
+            let (gate, project) = (&self.access.gate, project_to_charge(catalog, who, project, id));
+            match is_log(catalog, id) {
+                true => gate.charge_logged(catalog, who, project, rows, bytes.len())?,
+                false => gate.charge(catalog, who, project, rows, bytes.len())?,
+            }
         };
 
         // 2. Find the generation, and wait for flow control and for any split or merge.
@@ -118,7 +123,8 @@ impl Writes {
             Some(group) => group,
             None => &Box::pin(self.ensure_schema(&hosted, &batch, who, seen_version, deadline)).await?,
         };
-        self.check_group(group, request.step, who, epoch, seen_version, timeout).await?;
+        self.check_group(group, request.step, who, seen_version)?;
+        let is_unstored = epoch.is_none() && self.is_for_history_only(group, mark, seen_version, timeout).await?;
         // The leader's timestamp decides everything that depends on time, once for all replicas.
         let stamp = self.clock.first_stamp(&hosted, deadline.since(self.ctx.now())).await;
         let owner = (!is_retired).then(|| (request.partition, self.ctx.state()));
@@ -129,13 +135,16 @@ impl Writes {
 
         // 4. Admit the rows. A partition that was split or merged applies none, so it needs no admission.
         let mut reserved = None;
-        if !is_retired {
-            if epoch.is_none()
-                && let Some(checker) = self.pending_checks(group.id, mark)
-            {
-                let origin = (request.partition, request.step);
-                Box::pin(self.enforce_checks((&checker, &batch), &tenant, origin, seen_version, deadline)).await?;
-            }
+        if !is_retired
+            && epoch.is_none()
+            && let Some(checker) = self.pending_checks(group.id, mark)
+        {
+            let origin = (request.partition, request.step);
+            Box::pin(self.enforce_checks((&checker, &batch), &tenant, origin, seen_version, deadline)).await?;
+        }
+        if !is_retired && is_unstored {
+            self.admit_unarchived(group, &batch)?;
+        } else if !is_retired {
             if request.step.is_none()
                 && group.has_event_id()
                 && !batch.has_origins(group)
@@ -159,14 +168,16 @@ impl Writes {
         };
         let state = self.ctx.state();
         let divided = Filter::of(&state.erasures, group).and_then(|filter| filter.divide(&batch));
-        let partial = if epoch.is_none() { self.partial_write(&batch) } else { None };
+        let partial = if epoch.is_none() && !is_unstored { self.partial_write(&batch) } else { None };
         let mut command = write_command(stamp.us, request.step, batch, divided.as_ref(), &mut sent);
         if state.cluster_version >= RECOVERY_VERSION {
             command = command.with_group(group.id);
         }
         let schema_version = state.catalog.stored_group(group.id).map_or(u32::MAX, |of| of.group.schema_version);
         let mut pending = None;
-        if let Some(kept) = command.batch().filter(|_| state.cluster_version >= GENERATIONS_VERSION) {
+        if is_unstored {
+            command = command.unstored();
+        } else if let Some(kept) = command.batch().filter(|_| state.cluster_version >= GENERATIONS_VERSION) {
             let pending = pending.insert(PendingWrite { rows: kept.bytes().clone(), copied_to: None });
             if (schema_version < group.schema_version || state.catalog.other_generations(group.id).next().is_some())
                 && let Some(copy) = Box::pin(self.prepare_copy(&hosted, kept, deadline)).await?
@@ -244,19 +255,16 @@ impl Writes {
         let _permits = (tenant.enter_catalog_wait()?, self.ctx.requests.reserve_catalog_wait()?);
         self.ctx.wait_version(seen_version, (timeout / 2).min(CATALOG_WAIT_MAX)).await?;
         check_not_dropped(&self.ctx.state(), id)?;
-        self.ctx.state().catalog.may_write(who, id)
+        self.ctx.state().catalog.may_send_rows(who, id)
     }
 
-    /// Checks that the feature group accepts writes, and that the caller may write it. `epoch` is the fencing token of
-    /// a mirror's writer, and `None` for other writers.
-    async fn check_group(
+    /// Checks that the feature group accepts writes, and that the caller may write it.
+    fn check_group(
         &self,
         group: &FeatureGroup,
         step: Option<SessionSequence>,
         who: &Principal,
-        epoch: Option<u64>,
         seen_version: MapVersion,
-        timeout: Duration,
     ) -> Result<(), ErrorBody> {
         // The partition's log can show that the feature group was dropped before this node's catalog does.
         if group.has_ended() {
@@ -268,13 +276,7 @@ impl Writes {
             self.metadata.check_same_timeline(seen_version)?;
         }
         // The permission may have been withdrawn while the write waited.
-        self.ctx.state().catalog.may_write(who, group.id)?;
-        if epoch.is_none() && self.ctx.state().catalog.is_offline(group) {
-            // The writer may have a newer catalog, in which the feature group is online again.
-            Box::pin(self.ctx.wait_version(seen_version, timeout / 2)).await?;
-            self.ctx.state().catalog.check_online(group)?;
-        }
-        Ok(())
+        self.ctx.state().catalog.may_send_rows(who, group.id)
     }
 
     /// Checks that the clocks and any restore allow the rows to be written now.
@@ -399,7 +401,7 @@ impl Writes {
         partition: PartitionId,
     ) -> Result<(), ErrorBody> {
         let state = self.ctx.state();
-        state.catalog.may_write(who, group.id)?;
+        state.catalog.may_send_rows(who, group.id)?;
         let is_in_set = state.map.set(group.set).is_some_and(|set| set.partitions.iter().any(|of| of.id == partition));
         match is_in_set || state.repartition_from(partition).is_some_and(|of| of.set == group.set) {
             true => Ok(()),
@@ -443,6 +445,11 @@ fn write_command(
 /// The project to charge for a write to a feature group, if the caller names the project `named`.
 fn project_to_charge<'a>(catalog: &'a Catalog, who: &Principal, named: &'a str, id: FeatureGroupId) -> &'a str {
     catalog.stored_group(id).map_or(named, |known| catalog.project_to_charge(who, named, &known.group.project))
+}
+
+/// Logs have a share and a quota of their own, so that they take nothing from their project's reads.
+fn is_log(catalog: &Catalog, id: FeatureGroupId) -> bool {
+    catalog.stored_group(id).is_some_and(|known| known.group.is_log())
 }
 
 fn schema_not_ready(message: String) -> ErrorBody {

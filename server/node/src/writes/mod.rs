@@ -20,6 +20,7 @@ pub(crate) mod memory;
 mod proposal_shares;
 mod restore;
 mod sessions;
+pub(crate) mod unarchived;
 mod validation;
 
 use std::sync::Arc;
@@ -30,6 +31,7 @@ use self::flow_control::{FlowControl, watch_followers};
 use self::incomplete_rows::IncompleteRows;
 pub(crate) use self::memory::{MemoryAdmission, RefusedBatch};
 use self::proposal_shares::ProposalShares;
+use self::unarchived::UnarchivedBudget;
 use crate::access::Access;
 use crate::context::NodeContext;
 use crate::metadata::Metadata;
@@ -44,6 +46,7 @@ pub(crate) struct Writes {
     metadata: Arc<Metadata>,
     pub(crate) memory: Arc<MemoryAdmission>,
     pub(crate) flow_control: FlowControl,
+    pub(crate) unarchived: Arc<UnarchivedBudget>,
     proposal_shares: ProposalShares,
     compiled_checks: CompiledChecks,
     check_failures: CheckFailures,
@@ -60,6 +63,7 @@ impl Writes {
             metadata: metadata.clone(),
             memory: memory.clone(),
             flow_control: FlowControl::default(),
+            unarchived: Arc::default(),
             proposal_shares: ProposalShares::default(),
             compiled_checks: CompiledChecks::default(),
             check_failures: CheckFailures::default(),

@@ -168,7 +168,7 @@ fn check_outcome(outcome: &Outcome, command: &Command, index: LogIndex) {
         | (Outcome::Defined, _) => {}
         (
             Outcome::Wrote(answer),
-            Command::Write { batch, .. } | Command::WriteByRow { batch, .. } | Command::WriteCopied { batch, .. },
+            Command::Write { batch, .. } | Command::WriteByRow { batch, .. } | Command::WriteCopied { batch, .. } | Command::Append { batch, .. },
         ) => {
             check_answer(answer, batch, index);
         }

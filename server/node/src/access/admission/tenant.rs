@@ -117,6 +117,12 @@ impl Tenant {
         &self.usage.name
     }
 
+    /// The separate tenant for the rows that this one logs.
+    #[must_use]
+    pub fn of_logs(&self) -> Self {
+        self.admission.tenant_named(format!("the logs of {}", self.name()), self.limit)
+    }
+
     /// Takes a place among the node's requests in progress, for a request that may wait.
     ///
     /// # Errors

@@ -197,6 +197,19 @@ impl Gate {
         account.map(|account| account.charge(rows, bytes, self.node, self.clock.boot())).transpose()
     }
 
+    /// As [`Self::charge`], for logged rows.
+    pub(crate) fn charge_logged(
+        &self,
+        catalog: &Catalog,
+        who: &Principal,
+        named: &str,
+        rows: usize,
+        bytes: usize,
+    ) -> Result<Option<Charged>, ErrorBody> {
+        let account = catalog.quota_of(who, named).map(|quota| self.quotas.of_logs(quota));
+        account.map(|account| account.charge(rows, bytes, self.node, self.clock.boot())).transpose()
+    }
+
     /// Fails if the project has used up the quota of its change streams and scans, whose size is known only afterwards.
     pub(crate) fn check_stream_quota(&self, catalog: &Catalog, who: &Principal, named: &str) -> Result<(), ErrorBody> {
         let Some(quota) = catalog.quota_of(who, named) else { return Ok(()) };

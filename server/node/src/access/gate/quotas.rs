@@ -74,6 +74,11 @@ impl Quotas {
         self.account((&streams_of(&account.project), &account.quota))
     }
 
+    /// A separate account for the rows that the project logs, which must not make its reads fail.
+    pub(super) fn of_logs(&self, (project, quota): (&str, &Quota)) -> Account {
+        self.account((&logs_of(project), quota))
+    }
+
     /// The usage of each project that has a quota and is visible to the caller.
     pub(crate) fn usage(&self, who: &Principal, state: &ClusterMetadata, now: BootTime) -> Vec<QuotaUse> {
         let seen = |(project, _): &(&str, &Quota)| state.catalog.may_see(who, &Subject::Project((*project).to_owned()));
@@ -90,7 +95,8 @@ impl Quotas {
                 rows_per_s: small(rows),
                 kib_per_s: small(bytes >> 10),
                 at_once: used.at_once,
-                refused: used.refused + lock(&self.of(&streams_of(project))).refused,
+                refused: used.refused
+                    + [streams_of, logs_of].map(|name| lock(&self.of(&name(project))).refused).iter().sum::<u64>(),
             }
         });
         usage.collect()
@@ -100,6 +106,10 @@ impl Quotas {
 /// The account name of a project's change streams. It is not a valid project name, so it cannot collide with one.
 fn streams_of(project: &str) -> String {
     format!("{project} (change streams)")
+}
+
+fn logs_of(project: &str) -> String {
+    format!("{project} (logs)")
 }
 
 #[derive(Debug, Default)]

@@ -45,7 +45,7 @@ impl GarbageCollector {
     /// Computes each replica's compaction limits, and applies them.
     async fn compact_logs_once(&self, startup: &mut StartupCatchUp) {
         let hosted = self.table.all_hosted();
-        self.streams.retain_logs(&hosted);
+        self.streams.retain_logs(&hosted).await;
         let space = self.wal_space(&hosted);
         let bounds = space.bounds(self.ctx.options.snapshot_log_bytes);
         let fair_share = space.fair_share(hosted.iter().map(|hosted| hosted.replica.lagging_bytes()).collect());

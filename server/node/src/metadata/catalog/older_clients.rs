@@ -10,6 +10,7 @@ use stoa_protocol::encoders::PERSONAL;
 use stoa_protocol::extension::{Extended, ExtensionMap};
 use stoa_protocol::listing::{ItemKind, ListAnswer};
 use stoa_protocol::loads::{INTERRUPTED_AFTER_US, Load, LoadOutcome};
+use stoa_protocol::logging::LOGGING;
 use stoa_protocol::lookup::HIDDEN;
 use stoa_protocol::message::ViewAnswer;
 use stoa_protocol::on_demand::ON_DEMAND;
@@ -17,8 +18,8 @@ use stoa_protocol::requirements::version_of;
 use stoa_protocol::search::{FoundKind, SearchAnswer};
 use stoa_protocol::tagged::{Tag, Tagged, TaggedFields};
 use stoa_protocol::versions::{
-    AGGREGATES_VERSION, ENCODERS_VERSION, EXPRESSIONS_VERSION, EXTENSIONS_VERSION, QUALITY_VERSION, RANKING_VERSION,
-    RECOVERY_VERSION, SOURCES_VERSION, SUPPORTED_VERSIONS,
+    AGGREGATES_VERSION, ENCODERS_VERSION, EXPRESSIONS_VERSION, EXTENSIONS_VERSION, LOGGING_VERSION, QUALITY_VERSION,
+    RANKING_VERSION, RECOVERY_VERSION, SOURCES_VERSION, SUPPORTED_VERSIONS,
 };
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire};
 
@@ -51,6 +52,7 @@ pub(crate) fn encode_view(
     let name =
         FullName { project: view.view.project.clone(), name: view.view.name.clone(), version: view.view.version };
     let (hidden, mut response) = (catalog.hidden_features(&view.view), Tagged::from(view));
+    response.fields.set(LOGGING, catalog.logging(&name).filter(|_| client_version >= Some(LOGGING_VERSION)).as_ref());
     response.fields.set(DEPRECATED, deprecation(catalog, &Subject::View(name), client_version));
     response.fields.set(PERSONAL, personal.as_ref());
     response.fields.set(ON_DEMAND, on_demand);

@@ -132,12 +132,18 @@ impl ChangeStreams {
         }
         lock(&self.consumers.acknowledged).insert(consumer.id, Arc::new(position));
         lock(&self.consumers.stalled_since).remove(&consumer.id);
+        if state.catalog.group(consumer.group).is_some_and(|known| state.catalog.is_offline(&known.group)) {
+            self.measure_room(&state);
+        }
         Ok(Vec::new())
     }
 
     /// Sets how much of its log each replica retains. Call it before log compaction.
-    pub(crate) fn retain_logs(&self, hosted: &[Arc<HostedReplica>]) {
+    pub(crate) async fn retain_logs(&self, hosted: &[Arc<HostedReplica>]) {
         let state = self.ctx.state();
+        if let Err(error) = self.trim_spool(&state).await {
+            tracing::debug!(%error, "cannot remove archived rows from the spool");
+        }
         let are_any = !state.followers.is_empty() && !planted!(HoldNothing);
         if !self.consumers.were_any.swap(are_any, Ordering::Relaxed) && !are_any {
             return;
@@ -148,16 +154,32 @@ impl ChangeStreams {
         for consumer in &state.followers {
             let own = self.retention_for(&state, &marks, consumer);
             // Loads wait for an archiver that keeps up, so a stopped consumer must not displace the archiver's entries.
-            if is_archiver(&state, consumer) && retained_bytes(&own) < consumer.hold_bytes.min(bytes_max) / 4 * 3 {
+            let limit = consumer.hold_bytes.min(bytes_max);
+            if is_archiver(&state, consumer) && retained_bytes(&own) < limit / 4 * 3 + allowance(&own, limit) {
                 merge(&mut preferred, own.clone());
             }
             merge(&mut retention, own);
         }
+        let bytes_max = bytes_max + allowance(&retention, bytes_max);
         trim(&mut preferred, bytes_max, &Retention::new());
         trim(&mut retention, bytes_max, &preferred);
-        for hosted in hosted {
-            hosted.replica.retain_log(retention.get(&hosted.replica.partition()).map(|(_, after)| *after));
-        }
+        let retained_after = |partition| retention.get(&partition).map(|(_, after)| *after);
+        self.spool_before(retained_after).await;
+        hosted.iter().for_each(|hosted| hosted.replica.retain_log(retained_after(hosted.replica.partition())));
+        self.measure_room(&state);
+    }
+
+    /// Whether a consumer has told this process that it has a partition's changes through an index.
+    pub(super) fn has_acknowledged(
+        &self,
+        state: &ClusterMetadata,
+        consumer: &Consumer,
+        partition: PartitionId,
+        through: LogIndex,
+    ) -> bool {
+        let position = lock(&self.consumers.acknowledged).get(&consumer.id).cloned();
+        let position = position.filter(|position| !predates_recovery(state, position));
+        position.is_some_and(|of| logs_ahead(&of, state).get(&partition).is_none_or(|after| *after >= through))
     }
 
     /// Whether a consumer still needs entries before `until` from a partition that was split or merged. Keeping the
@@ -193,7 +215,8 @@ impl ChangeStreams {
         let has_acknowledged = lock(&self.consumers.acknowledged).contains_key(&consumer.id);
         let forgotten = if !has_acknowledged && Some(consumer.id) <= newest { log_bytes } else { 0 };
         let mut retention = self.unacknowledged(state, marks, consumer);
-        trim(&mut retention, consumer.hold_bytes + forgotten, &Retention::new());
+        let bytes_max = consumer.hold_bytes + forgotten + allowance(&retention, consumer.hold_bytes);
+        trim(&mut retention, bytes_max, &Retention::new());
         retention
     }
 
@@ -278,6 +301,16 @@ pub(crate) fn is_archiver(state: &ClusterMetadata, consumer: &Consumer) -> bool 
 
 pub(crate) fn retained_bytes(retention: &Retention) -> u64 {
     retention.values().map(|(hosted, after)| hosted.replica.log_bytes_after(*after)).sum()
+}
+
+/// The part of [`retained_bytes`] that has rows of offline-only feature groups.
+pub(super) fn appended_bytes(retention: &Retention) -> u64 {
+    retention.values().map(|(hosted, after)| hosted.replica.appended_bytes_after(*after)).sum()
+}
+
+/// How far a limit is raised for the rows of offline-only feature groups, so that logged rows displace no other entries.
+fn allowance(retention: &Retention, bytes_max: u64) -> u64 {
+    appended_bytes(retention).min(bytes_max / 2)
 }
 
 fn merge(retention: &mut Retention, more: Retention) {

@@ -15,7 +15,7 @@ use crate::context::lock;
 
 /// The lowest retention limit that is reported. Replicas keep about this much behind their snapshots in any case, and a
 /// node that can retain nothing must not stop loads.
-const BACKLOG_BYTES_MIN: u64 = 1 << 20;
+pub(super) const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 
 impl ChangeStreams {
     /// Whether a feature group has had history since its creation, and where history began if that is still known.
@@ -32,10 +32,12 @@ impl ChangeStreams {
         let (state, now, node_max) = (self.ctx.state(), self.ctx.now(), self.retained_bytes_max());
         let marks = state.log_marks();
         let backlog = |consumer: &Consumer| {
+            let (group, entries) =
+                (&state.catalog.group(consumer.group)?.group, self.unacknowledged(&state, &marks, consumer));
             let mut backlog = Backlog {
                 group: consumer.group,
-                set: state.catalog.group(consumer.group)?.group.set,
-                bytes: retained_bytes(&self.unacknowledged(&state, &marks, consumer)),
+                set: group.set,
+                bytes: retained_bytes(&entries).max(self.unarchived_bytes(&state, group, entries)),
                 bytes_max: consumer.hold_bytes.min(node_max).max(BACKLOG_BYTES_MIN),
                 stalled_ms: 0,
             };

@@ -8,6 +8,8 @@ mod consumers;
 mod history;
 mod marks;
 mod scan;
+mod spool;
+mod unarchived;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -27,11 +29,13 @@ use stoa_raft::metadata::ClusterMetadata;
 use stoa_raft::{ChangeScan, Replica};
 
 use self::consumers::Consumers;
+use self::spool::Spool;
 use crate::access::{Access, discarded, group_to_stream};
 use crate::context::NodeContext;
 use crate::metadata::Metadata;
 use crate::replicas::{HostedReplica, ReplicaTable};
-use crate::writes::MemoryAdmission;
+use crate::writes::unarchived::UnarchivedBudget;
+use crate::writes::{MemoryAdmission, Writes};
 
 /// The delay after a new entry, so that a busy log is read in batches.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
@@ -49,19 +53,23 @@ pub(crate) struct ChangeStreams {
     metadata: Arc<Metadata>,
     memory: Arc<MemoryAdmission>,
     consumers: Consumers,
+    spool: Spool,
+    unarchived: Arc<UnarchivedBudget>,
     /// The IDs of the consumers that the running purge waits for.
     pub(crate) blocking_purge: Mutex<BTreeSet<u64>>,
 }
 
 impl ChangeStreams {
-    pub(crate) fn new(metadata: &Arc<Metadata>, memory: &Arc<MemoryAdmission>) -> Arc<Self> {
+    pub(crate) fn new(metadata: &Arc<Metadata>, writes: &Writes) -> Arc<Self> {
         let ctx = &metadata.ctx;
         Arc::new(Self {
             ctx: metadata.ctx.clone(),
             access: metadata.access.clone(),
             table: metadata.table.clone(),
             metadata: metadata.clone(),
-            memory: memory.clone(),
+            memory: writes.memory.clone(),
+            spool: Spool::new(ctx.env.disk.clone()),
+            unarchived: writes.unarchived.clone(),
             consumers: Consumers::new(&ctx.env.context.bounds, &ctx.state(), ctx.env.wal.stats().live_bytes),
             blocking_purge: Mutex::default(),
         })
@@ -95,7 +103,12 @@ impl ChangeStreams {
             let mut scan = ChangeScan::default();
             let places = request.after.iter().zip(&start);
             let partitions = places.map(|(at, (_, start))| self.changes_of(&state, logged, *at, *start, &mut scan));
-            let (response, cost) = self.ctx.background().measure(|| ChangesAnswer { partitions: partitions.collect() });
+            let (mut response, cost) =
+                self.ctx.background().measure(|| ChangesAnswer { partitions: partitions.collect() });
+            if response.partitions.iter().any(|of| matches!(of, PartitionChanges::Gone(_))) {
+                let unreadable = |error| ErrorBody::new(ErrorCode::NotReady, format!("cannot read the spool: {error}"));
+                Box::pin(self.fill_gaps(logged, &request, &mut response)).await.map_err(unreadable)?;
+            }
             check_has_events(&state, group, &request, &response)?;
             // Only a consumer with a backlog waits for the CPU budget, so that one that keeps up is served promptly.
             match scan.is_exhausted() {

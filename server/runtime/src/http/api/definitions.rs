@@ -79,6 +79,9 @@ pub(super) async fn get_definitions(
         subject.iter().flat_map(|of| [DefinitionId::Of(of.clone()), DefinitionId::About(of.clone())]).collect();
     let (mut all, wants_some) =
         (caller.client.definitions_extended(&only).await?, subject.is_some() || query.project.is_some());
+    if subject.is_none() {
+        stoa_definitions::remove_logs(&mut all.base, |_| true);
+    }
     if let Some(Subject::Project(name)) = &subject {
         all.base.extend(caller.client.locations(&[name]).await?);
     }

@@ -197,6 +197,7 @@ impl Eraser {
                 self.await_followers(replica, mark, purge).await?;
             }
             if now.since(marked) >= KEEP_MIN {
+                self.streams.spool_before(|partition| (partition == key.0).then_some(mark)).await;
                 replica.compact_through(mark).await;
             }
             return Err("compacting its log".to_owned());
@@ -265,6 +266,7 @@ impl Eraser {
         let stats = self.ctx.env.wal.stats();
         let wanted = Some((purge.purged.len(), stats.groups_forgotten));
         if purge.rewritten != wanted && !stats.full {
+            self.streams.purge_spool().await.map_err(|error| format!("cannot rewrite unarchived rows: {error}"))?;
             self.ctx.env.wal.rewrite().await.map_err(|error| error.to_string())?;
             purge.rewritten = wanted;
         }

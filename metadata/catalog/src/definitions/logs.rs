@@ -1,0 +1,197 @@
+//! Keeps the [logs](stoa_protocol::logging) of views in step with those views. Users never define a log themselves.
+//!
+//! A log outlasts its view and the view's `logging`, because its rows are training data. It only gains columns.
+
+use std::collections::BTreeSet;
+
+use stoa_protocol::about::{About, DefinitionId, FullName, Subject};
+use stoa_protocol::catalog::{Definition, GroupDefinition};
+use stoa_protocol::extension::options::OfflineOnly;
+use stoa_protocol::extension::{ExtensionMap, Extensions};
+use stoa_protocol::history::HistoryDefinition;
+use stoa_protocol::limits::LATE_HORIZON_US_DEFAULT;
+use stoa_protocol::logging::{LOG_ENTITY, Logging, TIME, log_entity, log_name};
+use stoa_protocol::versions::LOGGING_VERSION;
+use stoa_protocol::widen::widens;
+use stoa_protocol::{ErrorBody, ErrorCode, Feature, FeatureGroup};
+
+use crate::access::permissions::Principal;
+use crate::context::ApplyContext;
+use crate::definitions::log_columns::LogColumn;
+use crate::error::{bad_request, reject};
+use crate::state::{Catalog, KnownView, subject_of};
+
+/// Starts the tag of a column with values of personal features. The rest is the project that owns these.
+const PERSONAL_TAG: &str = "personal:";
+
+impl Catalog {
+    /// The `logging` option of a view.
+    pub fn logging(&self, view: &FullName) -> Option<Logging> {
+        self.extensions(&Subject::View(view.clone()))?.value().ok()?
+    }
+
+    /// Checks the permission to add rows to a log, which every reader of its view has.
+    ///
+    /// # Errors
+    /// `Forbidden`, or `Conflict` if logging is off.
+    pub fn may_log(&self, principal: &Principal, log: &FeatureGroup) -> Result<(), ErrorBody> {
+        let name = log.logged_view().filter(|view| self.logging(view).is_some());
+        match name.and_then(|name| self.view_named(&name.project, &name.name, name.version)) {
+            Some(known) => self.may_read_view(principal, &known.view),
+            None => {
+                self.may_read(principal, log.id, &[])?;
+                let message = format!("{} accepts no rows, because its view has no `logging`", log.full_name());
+                reject(ErrorCode::Conflict, message)
+            }
+        }
+    }
+
+    /// The projects whose personal features each column of a log has values of.
+    pub(crate) fn logged_personal(&self, log: &FeatureGroup) -> impl Iterator<Item = (u16, &str)> {
+        let columns = self.about(&subject_of(log)).into_iter().flat_map(|about| &about.features);
+        let tags = columns.flat_map(|column| column.tags.iter().map(|tag| (&column.name, tag)));
+        tags.filter_map(|(name, tag)| Some((log.feature(name)?, tag.strip_prefix(PERSONAL_TAG)?)))
+    }
+
+    /// Creates and updates logs after a user has applied `definitions` and deleted `deleted`.
+    ///
+    /// # Errors
+    /// If the change edits a log, or turns on logging for a view that cannot have a log.
+    pub fn settle_logs(
+        &mut self,
+        before: &Self,
+        (definitions, deleted): (&[Definition], &[DefinitionId]),
+        context: &mut ApplyContext<'_>,
+    ) -> Result<(), ErrorBody> {
+        if context.cluster_version < LOGGING_VERSION {
+            return Ok(());
+        }
+        let ids = definitions.iter().map(Definition::id).chain(deleted.iter().cloned());
+        let changed = BTreeSet::from_iter(ids.map(DefinitionId::document));
+        changed.iter().try_for_each(|id| self.check_not_an_edit(before, id))?;
+        self.check_logs_kept(before)?;
+        let is_changed = |subject| changed.contains(&DefinitionId::Of(subject));
+        for name in self.logged_views() {
+            let Some(known) = self.view_named(&name.project, &name.name, name.version).cloned() else { continue };
+            if is_changed(Subject::View(name.clone())) {
+                let failed =
+                    |error: ErrorBody| reject(error.code, format!("cannot log view {name}: {}", error.message));
+                self.check_erasable(&known).and_then(|()| self.define_log(&name, &known, context)).or_else(failed)?;
+            } else if self.groups_of(&known.view).any(|group| is_changed(subject_of(group))) {
+                // A log must not keep the owner of a feature group from changing it.
+                let mut updated = self.clone();
+                match updated.define_log(&name, &known, context) {
+                    Ok(()) => *self = updated,
+                    Err(_) => self.mark_personal(&log_name(&name), &self.served_columns(&known)),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a change has dropped no log whose view still has `logging`.
+    ///
+    /// # Errors
+    /// `Conflict`, with the remedy.
+    pub fn check_logs_kept(&self, before: &Self) -> Result<(), ErrorBody> {
+        let lost =
+            |view: &FullName| before.log_named(&log_name(view)).is_some() && self.log_named(&log_name(view)).is_none();
+        self.logged_views().into_iter().find(lost).map_or(Ok(()), |view| {
+            let message =
+                format!("{} is the log of view {view}: remove `logging` from the view first", log_name(&view));
+            reject(ErrorCode::Conflict, message)
+        })
+    }
+
+    fn logged_views(&self) -> Vec<FullName> {
+        let subjects = self.extensions.values().filter(|entry| entry.1.has::<Logging>()).map(|entry| &entry.0);
+        subjects
+            .filter_map(|subject| if let Subject::View(name) = subject { Some(name.clone()) } else { None })
+            .collect()
+    }
+
+    fn log_named(&self, name: &FullName) -> Option<&FeatureGroup> {
+        self.group_named(&name.project, &name.name, name.version).map(|known| &known.group).filter(|of| of.is_log())
+    }
+
+    fn check_not_an_edit(&self, before: &Self, id: &DefinitionId) -> Result<(), ErrorBody> {
+        let DefinitionId::Of(subject @ Subject::Group(name)) = id else { return Ok(()) };
+        let parts = [id.clone(), DefinitionId::About(subject.clone()), DefinitionId::History(name.clone())];
+        let is_same = |id| self.definition(id) == before.definition(id) && self.has_same_extensions(before, id);
+        if self.log_named(name).is_none() || parts.iter().all(is_same) {
+            return Ok(());
+        }
+        bad_request(format!("{name} is a log, because its entity is {LOG_ENTITY}; set `logging` on its view instead"))
+    }
+
+    fn define_log(
+        &mut self,
+        view: &FullName,
+        known: &KnownView,
+        context: &mut ApplyContext<'_>,
+    ) -> Result<(), ErrorBody> {
+        let (name, logging) = (log_name(view), self.logging(view).unwrap_or_default());
+        let columns = self.log_columns(known, &logging)?;
+        let existing = self.group_named(&name.project, &name.name, name.version);
+        if existing.is_some_and(|known| !known.group.is_log()) {
+            return reject(ErrorCode::Conflict, format!("its log would be named {name}, like another feature group"));
+        }
+        let mut features = existing.map_or_else(Vec::new, |known| known.definition.features.clone());
+        columns.iter().try_for_each(|column| add_column(&mut features, &column.feature, &name))?;
+        let group = Definition::Group(GroupDefinition {
+            project: name.project.clone(),
+            name: name.name.clone(),
+            version: name.version,
+            entity: LOG_ENTITY.into(),
+            event_time: Some(TIME.into()),
+            event_time_unit: None,
+            ttl: None,
+            late_horizon_us: LATE_HORIZON_US_DEFAULT,
+            features,
+            description: format!("The logged answers of view {view}."),
+        });
+        let history = Definition::History(HistoryDefinition { group: name.clone(), setting: logging.history() });
+        self.define(&[Definition::Entity(log_entity()), group.clone(), history], context)?;
+        let mut options = Extensions::default();
+        options.set(&OfflineOnly::default());
+        self.set_extensions(&group, &ExtensionMap::from([(Subject::Group(name.clone()), options)]))?;
+        self.mark_personal(&name, &columns);
+        Ok(())
+    }
+
+    /// Gives the columns of a log the marks that their sources have now.
+    fn mark_personal(&mut self, log: &FullName, columns: &[LogColumn]) {
+        let Some(group) = self.log_named(log) else { return };
+        let mut about = self.about(&subject_of(group)).cloned().unwrap_or_else(|| About::empty(subject_of(group)));
+        let names = BTreeSet::from_iter(columns.iter().map(|column| &column.feature.name));
+        about.features.retain(|marked| !names.contains(&marked.name));
+        let positions = group.feature_positions();
+        for LogColumn { feature, personal } in columns {
+            if !personal.is_empty() && positions.contains_key(feature.name.as_str()) {
+                let mut marked = stoa_protocol::about::AboutFeature::personal(&feature.name);
+                marked.tags.extend(personal.iter().map(|project| format!("{PERSONAL_TAG}{project}")));
+                about.features.push(marked);
+            }
+        }
+        about.features.sort_by(|one, other| one.name.cmp(&other.name));
+        self.put_about(about);
+    }
+}
+
+/// Adds a column to those of a log, or widens the one with its name.
+fn add_column(features: &mut Vec<Feature>, column: &Feature, log: &FullName) -> Result<(), ErrorBody> {
+    let Some(known) = features.iter_mut().find(|known| known.name == column.name) else {
+        features.push(column.clone());
+        return Ok(());
+    };
+    if widens(known.ty, column.ty) {
+        known.ty = column.ty;
+    } else if known.ty != column.ty && !widens(column.ty, known.ty) {
+        let Feature { name, ty, .. } = known;
+        let message = format!("its log {log} has the column {name} as {ty}; use another name, or drop the log first");
+        return reject(ErrorCode::Conflict, message);
+    }
+    let added = Vec::from_iter(column.aliases.iter().filter(|alias| !known.aliases.contains(alias)).cloned());
+    known.aliases.extend(added);
+    Ok(())
+}

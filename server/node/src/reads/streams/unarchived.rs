@@ -1,0 +1,227 @@
+//! Keeps the rows of offline-only feature groups until they are archived.
+//!
+//! Those rows are only in the log, which other writes can fill. Before entries leave the log, their unarchived batches
+//! are therefore copied to the [spool](super::spool). Writers wait once their budget is used up, which bounds both.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use stoa_protocol::change_stream::{ChangesAnswer, ChangesRequest, Consumer, LogRange, PartitionChanges};
+use stoa_protocol::{FeatureGroup, LogIndex, PartitionId};
+use stoa_raft::ChangeScan;
+use stoa_raft::metadata::ClusterMetadata;
+
+use super::ChangeStreams;
+use super::consumers::{Retention, appended_bytes, is_archiver};
+use super::history::BACKLOG_BYTES_MIN;
+use super::spool::{Segment, Stream};
+use crate::replicas::HostedReplica;
+use crate::writes::erasure_filter::Filter;
+use crate::writes::unarchived::Room;
+
+/// Of a node's retention, the eighths that an offline-only feature group may fill.
+const OFFLINE_EIGHTHS: u64 = 6;
+/// The same for logs. Retention grows by up to four eighths for appended rows, so logs take nothing from others.
+const LOG_EIGHTHS: u64 = 3;
+
+impl ChangeStreams {
+    /// Copies unarchived batches to the spool, in each partition whose log is about to be compacted through the index
+    /// that `compacted` returns.
+    pub(crate) async fn spool_before(&self, compacted: impl Fn(PartitionId) -> Option<LogIndex>) {
+        let state = self.ctx.state();
+        let spool = async {
+            let (_writing, marks) = (self.spool.writing.lock().await, state.log_marks());
+            self.spool.open().await?;
+            for (consumer, group) in offline_archivers(&state) {
+                for (partition, (hosted, after)) in self.unacknowledged(&state, &marks, consumer) {
+                    let stream = stream_of(&state, group, partition);
+                    let after = self.spool.after(stream, after).last().map_or(after, |last| last.through);
+                    let after = after.max(hosted.replica.changes_begin());
+                    if compacted(partition) > Some(after) {
+                        self.spool_log(&hosted, (group, stream), after).await?;
+                    }
+                }
+            }
+            io::Result::Ok(())
+        };
+        if offline_archivers(&state).next().is_some()
+            && let Err(error) = Box::pin(spool).await
+            && !self.ctx.env.wal.stats().full
+        {
+            tracing::warn!(%error, "cannot save unarchived rows; their history gets a gap unless another replica can");
+        }
+    }
+
+    /// Removes the files that no archiver needs.
+    pub(super) async fn trim_spool(&self, state: &ClusterMetadata) -> io::Result<()> {
+        self.spool.open().await?;
+        for segment in self.spool.all().iter().filter(|segment| !self.is_needed(state, segment)) {
+            self.spool.remove(segment).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes erased rows from the spool.
+    pub(crate) async fn purge_spool(&self) -> io::Result<()> {
+        let (_writing, state) = (self.spool.writing.lock().await, self.ctx.state());
+        self.trim_spool(&state).await?;
+        for segment in self.spool.all().iter().filter(|segment| segment.bytes > 0) {
+            let Some(mut range) = self.spool.read(segment).await? else { continue };
+            match state.catalog.stored_group(segment.stream.group) {
+                Some(known) if remove_erased(&state, &known.group, &mut range) => {
+                    self.spool.write(segment, &range).await?
+                }
+                Some(_) => {}
+                None => self.spool.remove(segment).await?,
+            }
+        }
+        self.spool.sync().await
+    }
+
+    /// Replaces the gaps in a response with batches from the spool. It reads one file with rows at most.
+    pub(super) async fn fill_gaps(
+        &self,
+        group: &FeatureGroup,
+        request: &ChangesRequest,
+        response: &mut ChangesAnswer,
+    ) -> io::Result<()> {
+        self.spool.open().await?;
+        let mut has_read = false;
+        for ((partition, after), found) in request.after.iter().zip(&mut response.partitions) {
+            let (PartitionChanges::Gone(oldest), Some(after)) = (&mut *found, *after) else { continue };
+            let stream = Stream { group: group.id, partition: *partition, incarnation: request.incarnation };
+            match self.spool.after(stream, after).first() {
+                None => {}
+                Some(next) if next.after > after => *oldest = next.after.min(*oldest),
+                Some(_) if has_read => {
+                    *found = PartitionChanges::Found(LogRange { through: after, batches: Vec::new() })
+                }
+                Some(segment) => {
+                    let Some(mut range) = self.spool.read(segment).await? else { continue };
+                    range.batches.retain(|batch| batch.index > after);
+                    if range.batches.iter().any(|batch| batch.rows.schema_version() > group.schema_version) {
+                        *found = PartitionChanges::Unavailable;
+                        continue;
+                    }
+                    let is_live = |at: u16| group.features.get(usize::from(at)).is_some_and(|of| !of.dropped);
+                    range.batches.iter_mut().for_each(|batch| batch.rows = batch.rows.clone().retain_features(is_live));
+                    has_read = !range.batches.is_empty();
+                    *found = PartitionChanges::Found(range);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells the write path how much each offline-only feature group may add.
+    pub(super) fn measure_room(&self, state: &ClusterMetadata) {
+        let mut rooms = BTreeMap::new();
+        if offline_archivers(state).next().is_some() {
+            let (eighth, marks) = (self.retained_bytes_max().max(BACKLOG_BYTES_MIN) / 8, state.log_marks());
+            let room = |eighths: u64, used, of: &Consumer| Room {
+                bytes: (eighths * eighth).saturating_sub(used),
+                limited_by: of.group,
+            };
+            // The least room that the archivers of online feature groups leave to logs, in each partition set.
+            let mut shared = BTreeMap::<_, Room>::new();
+            for consumer in state.followers.iter().filter(|consumer| is_archiver(state, consumer)) {
+                let group = state.catalog.group(consumer.group).map(|known| &known.group);
+                let Some(group) = group.filter(|group| !state.catalog.is_offline(group)) else { continue };
+                let mut backlog = self.unacknowledged(state, &marks, consumer);
+                // Where it has lost entries, it has a gap in any case.
+                backlog.retain(|_, (hosted, after)| hosted.replica.changes_begin() <= *after);
+                let left = room(LOG_EIGHTHS, appended_bytes(&backlog), consumer);
+                shared.entry(group.set).and_modify(|least| *least = smaller(*least, left)).or_insert(left);
+            }
+            for (consumer, group) in offline_archivers(state) {
+                let used = self.unarchived_bytes(state, group, self.unacknowledged(state, &marks, consumer));
+                let own = room(if group.is_log() { LOG_EIGHTHS } else { OFFLINE_EIGHTHS }, used, consumer);
+                let others = shared.get(&group.set).filter(|_| group.is_log());
+                rooms.insert(group.id, others.map_or(own, |others| smaller(own, *others)));
+            }
+        }
+        self.unarchived.set(rooms);
+    }
+
+    /// The size of the spooled batches in an archiver's backlog, and of the appended ones after those.
+    pub(super) fn unarchived_bytes(
+        &self,
+        state: &ClusterMetadata,
+        group: &FeatureGroup,
+        mut backlog: Retention,
+    ) -> u64 {
+        let mut spooled = 0;
+        for (partition, (_, after)) in &mut backlog {
+            for segment in self.spool.after(stream_of(state, group, *partition), *after) {
+                (spooled, *after) = (spooled + segment.bytes, segment.through);
+            }
+        }
+        spooled + appended_bytes(&backlog)
+    }
+
+    async fn spool_log(
+        &self,
+        hosted: &HostedReplica,
+        (group, stream): (&FeatureGroup, Stream),
+        mut after: LogIndex,
+    ) -> io::Result<()> {
+        let (end, mut from) = (hosted.view.reader().applied(), after);
+        let empty = |through| LogRange { through, batches: Vec::new() };
+        while from < end {
+            match hosted.replica.changes(group, from, &mut ChangeScan::default()) {
+                PartitionChanges::Found(mut range) if range.through > from => {
+                    remove_erased(&self.ctx.state(), group, &mut range);
+                    from = range.through;
+                    if !range.batches.is_empty() {
+                        self.spool.add(stream, after, &range).await?;
+                        after = from;
+                    }
+                }
+                PartitionChanges::Gone(resume) if resume > from => {
+                    if from > after {
+                        self.spool.add(stream, after, &empty(from)).await?;
+                    }
+                    (after, from) = (resume, resume);
+                }
+                _ => break,
+            }
+            tokio::task::yield_now().await;
+        }
+        if from > after { self.spool.add(stream, after, &empty(from)).await } else { Ok(()) }
+    }
+
+    fn is_needed(&self, state: &ClusterMetadata, Segment { stream, through, .. }: &Segment) -> bool {
+        // A node that has lost its copy of the metadata knows no feature groups at first.
+        let Some(known) = state.catalog.stored_group(stream.group) else { return !state.was_dropped(stream.group) };
+        let current = state.catalog.current_generation(stream.group);
+        let archiver = state.consumers_of(current).find(|consumer| is_archiver(state, consumer));
+        stream.incarnation >= stream_of(state, &known.group, stream.partition).incarnation
+            && archiver.is_some_and(|archiver| !self.has_acknowledged(state, archiver, stream.partition, *through))
+    }
+}
+
+/// The archivers that may lack rows which are in no store. That includes those of groups that await their refill.
+fn offline_archivers(state: &ClusterMetadata) -> impl Iterator<Item = (&Consumer, &FeatureGroup)> {
+    let archivers = state.followers.iter().filter(|consumer| is_archiver(state, consumer));
+    let groups = archivers.filter_map(|consumer| Some((consumer, &state.catalog.group(consumer.group)?.group)));
+    groups.filter(|(_, group)| state.unserved(group).is_some())
+}
+
+fn stream_of(state: &ClusterMetadata, group: &FeatureGroup, partition: PartitionId) -> Stream {
+    Stream { group: group.id, partition, incarnation: state.map.set(group.set).map_or(0, |set| set.incarnation) }
+}
+
+fn smaller(one: Room, other: Room) -> Room {
+    if other.bytes < one.bytes { other } else { one }
+}
+
+/// Returns whether any row was erased.
+fn remove_erased(state: &ClusterMetadata, group: &FeatureGroup, range: &mut LogRange) -> bool {
+    let (Some(filter), mut is_changed) = (Filter::of(&state.erasures, group), false) else { return false };
+    range.batches.retain_mut(|batch| {
+        let Some(divided) = filter.divide(&batch.rows) else { return true };
+        is_changed = true;
+        batch.rows.select(&divided.kept).map(|kept| batch.rows = kept).is_some()
+    });
+    is_changed
+}
