@@ -34,7 +34,7 @@ use clap::{Parser, Subcommand};
 
 use crate::scenarios::{
     against, aggregates, backup, catalog, chains, changes, clients, cluster, encoders, fanout, federation, file_load,
-    http, ingest, neighbor, python, rebuild, sales_day, smoke, start, workloads,
+    http, ingest, logging, neighbor, python, rebuild, sales_day, smoke, start, workloads,
 };
 
 /// Benchmarks of Stoa.
@@ -87,6 +87,8 @@ enum Subcommands {
     Chains(chains::ChainsBench),
     /// Measure what 20 encoders add to a read.
     Encoders(encoders::EncodersBench),
+    /// Measure what feature logging adds to a read.
+    Logging(logging::LoggingBench),
     /// Compare HTTP reads with the native client, Feast and an echo server; measure native reads under abusive HTTP
     /// traffic.
     Http(http::HttpBench),
@@ -158,6 +160,7 @@ fn main() -> ExitCode {
         Subcommands::Aggregates(bench) => bench.run(),
         Subcommands::Chains(bench) => bench.run(),
         Subcommands::Encoders(bench) => bench.run(),
+        Subcommands::Logging(bench) => bench.run(),
         Subcommands::Http(bench) => bench.run(),
         Subcommands::HttpEcho(server) => server.run(),
         Subcommands::Python(bench) => bench.run(),

@@ -3,7 +3,7 @@
 use numpy::ndarray::Array2;
 use numpy::{IntoPyArray, PyArray2};
 use pyo3::prelude::*;
-use stoa_client::{Column, ValueStatus, ViewAnswer};
+use stoa_client::{Column, Rows, ValueStatus, ViewAnswer};
 use stoa_protocol::FeatureType as T;
 
 use crate::arrow::{Batch, Buffers};
@@ -13,6 +13,8 @@ use crate::feast;
 pub struct Answer {
     /// One for each multi-get; never none.
     pub parts: Vec<ViewAnswer>,
+    /// The keys and inputs of each, for a logger.
+    pub keys: Vec<Rows>,
 }
 
 #[pymethods]

@@ -27,6 +27,7 @@ mod labels;
 mod load;
 mod load_job;
 mod load_records;
+mod logger;
 mod lost_erasures;
 mod on_demand;
 mod own_writes;
@@ -70,7 +71,7 @@ mod _native {
     #[pymodule_export]
     use crate::load_job::{LoadJob, LoadPart, load_target};
     #[pymodule_export]
-    use crate::{rebuild::Rebuild, row_writer::RowWriter};
+    use crate::{logger::Logger, rebuild::Rebuild, row_writer::RowWriter};
 
     #[pymodule_export]
     use crate::load_records::{RunningLoad, list_loads, revise_loads};

@@ -139,7 +139,7 @@ async fn read(
         }
         answers.push(answer?);
     }
-    Ok(Answer { parts: answers })
+    Ok(Answer { parts: answers, keys: parts })
 }
 
 fn options(timeout: f64, max_age: Option<f64>) -> PyResult<ReadOptions> {
@@ -150,7 +150,7 @@ fn options(timeout: f64, max_age: Option<f64>) -> PyResult<ReadOptions> {
     })
 }
 
-fn seconds(name: &str, given: f64) -> PyResult<Duration> {
+pub fn seconds(name: &str, given: f64) -> PyResult<Duration> {
     Duration::try_from_secs_f64(given)
         .map_err(|_| invalid(format!("{name} is {given}; expected a duration in seconds")))
 }

@@ -88,6 +88,11 @@ REGRESSIONS = {
         "erasure history horizon mirrors moves",
         f"forget:1 return_deleted_rows:{GROUP}:promote return_deleted_rows:{GROUP}:mirror_down",
     ),
+    "a_models_life": (
+        "erasure history mirrors models",
+        f"fit_and_retire:{GROUP} score_all:shop/carts log_requests:{GROUP}:archiver_down "
+        "log_requests:shop/carts:forget fit_and_retire:shop/carts forget:1",
+    ),
     "deleted_data_directory": ("crashes", "delete_data_directory:home:1"),
     "history_after_promoting_a_mirror_that_was_once_restored": (
         "history loads mirrors moves rebuilds",

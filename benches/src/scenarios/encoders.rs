@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::{Args, value_parser};
-use stoa_client::{Hedging, ReadOptions, Rows, View, WriteRow, WriterOptions};
+use stoa_client::{Hedging, ReadOptions, Rows, View, ViewAnswer, WriteRow, WriterOptions};
 use stoa_protocol::catalog::{Definition, GroupDefinition, ProjectDefinition, ViewDefinition, ViewFeatureDefinition};
 use stoa_protocol::encoders::ConstantTable;
 use stoa_protocol::on_demand::{OnDemand, OnDemandFeature};
@@ -21,14 +21,14 @@ use crate::loadgen::{Outcome, Service, median_and_spread};
 use crate::report::targets::{Target, print_targets};
 use crate::workload::PROJECT;
 
-const NAME: &str = "item";
-const ROWS: u64 = 100;
+pub(super) const NAME: &str = "item";
+pub(super) const ROWS: u64 = 100;
 const KEYS: u64 = 10_000;
-const CALLERS: usize = 16;
+pub(super) const CALLERS: usize = 16;
 /// The features `f0` to `f41` are numbers. Strings with these numbers of categories follow.
 const NUMBERS: usize = 42;
 const CATEGORIES: [u64; 6] = [100, 1_000, 10_000, 8, 24, 10_000];
-const LIMIT: Duration = Duration::from_secs(60);
+pub(super) const LIMIT: Duration = Duration::from_secs(60);
 
 /// Measures reads with 12 scalers that impute, 2 bucket, 3 ordinal and 2 one-hot encoders, and 1 hash.
 #[derive(Debug, Args)]
@@ -95,10 +95,7 @@ struct Reads {
 
 impl Reads {
     async fn read(&self, n: u64) -> anyhow::Result<Outcome> {
-        let (key, mut rows) = (|row| mix(n * ROWS + row) % KEYS, Rows::with_capacity(&["id"], ROWS as usize));
-        (0..ROWS).try_for_each(|row| rows.push(&[(key(row) as i64).into()]))?;
-        let options = ReadOptions { deadline: LIMIT, hedging: Hedging::Off, ..ReadOptions::default() };
-        let answer = self.view.get(&rows, &options).await?;
+        let (key, (_, answer)) = (|row| key_of(n, row), read(&self.view, n).await?);
         let found = |name| anyhow::Ok(answer.column(name).context("a column is missing")?.f32(0));
         let is_right = match self.checked {
             Checked::Stored => found("f0")? == Some(key(0) as f32),
@@ -116,12 +113,28 @@ impl Service for Reads {
     }
 }
 
+pub(super) fn key_of(read: u64, row: u64) -> u64 {
+    mix(read * ROWS + row) % KEYS
+}
+
+pub(super) async fn read(view: &View<BenchTransport>, n: u64) -> anyhow::Result<(Rows, ViewAnswer)> {
+    let mut rows = Rows::with_capacity(&["id"], ROWS as usize);
+    (0..ROWS).try_for_each(|row| rows.push(&[(key_of(n, row) as i64).into()]))?;
+    let options = ReadOptions { deadline: LIMIT, hedging: Hedging::Off, ..ReadOptions::default() };
+    let answer = view.get(&rows, &options).await?;
+    Ok((rows, answer))
+}
+
+pub(super) fn feature_names() -> Vec<String> {
+    Vec::from_iter((0..NUMBERS + CATEGORIES.len()).map(|at| format!("f{at}")))
+}
+
 fn category(number: u64) -> Value {
     Value::String(format!("category_{number}"))
 }
 
-async fn load(client: &BenchClient) -> anyhow::Result<()> {
-    let names = Vec::from_iter((0..NUMBERS + CATEGORIES.len()).map(|at| format!("f{at}")));
+pub(super) async fn load(client: &BenchClient) -> anyhow::Result<()> {
+    let names = feature_names();
     client.apply(definitions(&names)?, LIMIT).await?;
     let group = client.group(&format!("{PROJECT}/{NAME}@1")).await?;
     let options = WriterOptions { deadline: LIMIT, ..WriterOptions::default() };
@@ -160,7 +173,7 @@ fn encoders() -> anyhow::Result<Vec<OnDemandFeature>> {
 }
 
 /// Version 1 of the view is plain. Version 2 hides the features that it encodes.
-fn definitions(names: &[String]) -> anyhow::Result<Vec<Definition>> {
+pub(super) fn definitions(names: &[String]) -> anyhow::Result<Vec<Definition>> {
     let ty = |at| if at < NUMBERS { FeatureType::Float32 } else { FeatureType::String };
     let view = |version, is_hidden: &dyn Fn(usize) -> bool| {
         let features = names.iter().enumerate().map(|(at, name)| {

@@ -17,6 +17,7 @@ pub mod federation;
 pub mod file_load;
 pub mod http;
 pub mod ingest;
+pub mod logging;
 pub mod neighbor;
 pub mod python;
 pub mod rebuild;

@@ -13,6 +13,7 @@ from ._client import Client, connect
 from ._group import Group
 from ._loads import Load
 from ._local import LocalClient, local
+from ._logger import LogCounts, Logger
 from ._positions import without_timeline
 from ._reports import Applied, BadRow, Change, ErasureStatus, Loss, Plan, Receipt, WriteReport
 from ._rollback import RollbackReport
@@ -31,6 +32,7 @@ from .definitions import (
     FeatureView,
     FittedOn,
     Grant,
+    Logging,
     Lookup,
     OnDemandFeature,
     Project,
@@ -87,6 +89,9 @@ __all__ = [
     "InvalidInput",
     "Load",
     "LocalClient",
+    "LogCounts",
+    "Logger",
+    "Logging",
     "Lookup",
     "Loss",
     "NotFound",

@@ -1,4 +1,4 @@
-"""The buffer of a `BufferedWriter` in one process, and the hooks that close it if the application does not."""
+"""The buffer of a `BufferedWriter` in one process, and the hooks that close buffers if the application does not."""
 
 import atexit
 import logging
@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import cache
+from typing import Protocol
 
 from . import _native
 from ._greenlets import blocking
@@ -16,18 +17,28 @@ from .errors import BufferedWriteError, InvalidInput, StoaError
 
 Encode = Callable[[_native.Group], list[bytes]]
 
-_unclosed: set["Buffer"] = set()
+
+class Closable(Protocol):
+    """Holds rows that are lost unless it is closed."""
+
+    link: Link
+    process: int
+
+    def close(self) -> None: ...
+    def close_and_log(self) -> None: ...
+
+
+_unclosed: set[Closable] = set()
 
 
 class Buffer:
     """Holds the native writer. That works with one definition, so it is drained and replaced when that changes."""
 
     def __init__(self, group: Handle[_native.Group], options: tuple[float, int, float]) -> None:
-        self.group, self.process = group, os.getpid()
+        self.group, self.link, self.process = group, group._link, os.getpid()
         self._options, self._lock, self._is_closed = options, threading.RLock(), False
         self.native = _native.RowWriter(group._reopen(), *options)
-        _unclosed.add(self)
-        _close_at_worker_exit(self.process)
+        close_at_exit(self)
 
     def add(self, encode: Encode) -> None:
         while True:
@@ -88,11 +99,20 @@ class Buffer:
                 raise StoaError("the writer is closed")
 
 
+def close_at_exit(buffer: Closable) -> None:
+    _unclosed.add(buffer)
+    _close_at_worker_exit(buffer.process)
+
+
+def forget_closed(buffer: Closable) -> None:
+    _unclosed.discard(buffer)
+
+
 def close_buffers(link: Link) -> None:
     """Closes all buffers of a client, even if closing one of them raises."""
     with ExitStack() as stack:
         for buffer in _unclosed.copy():
-            if buffer.group._link is link and buffer.process == os.getpid():
+            if buffer.link is link and buffer.process == os.getpid():
                 stack.callback(buffer.close)
 
 

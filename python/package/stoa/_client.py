@@ -233,7 +233,7 @@ class Client:
         self._link.set_token(token)
 
     def close(self) -> None:
-        """Closes its buffered writers, and then the connections once in-flight calls finish."""
+        """Closes its buffered writers and loggers, and then the connections once in-flight calls finish."""
         try:
             close_buffers(self._link)
         finally:

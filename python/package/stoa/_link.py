@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from html import escape
 from typing import Any, Generic, TypeVar
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from . import _native
 from ._greenlets import blocking
@@ -45,6 +45,7 @@ class Link:
         self._written_to: dict[str, float] = {}
         self._processes: dict[int, _ProcessState] = {}
         self._deprecations: set[str] = set()
+        self._others: WeakSet[Link] = WeakSet()
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Link, (self.settings,)
@@ -68,6 +69,15 @@ class Link:
     def set_token(self, token: str) -> None:
         self.settings = replace(self.settings, token=token, api_key=None)
         self.connection().set_token(token)
+        for other in list(self._others):
+            other.settings = self.settings
+            if (state := other._processes.get(os.getpid())) and state.connection:
+                state.connection.set_token(token)
+
+    def another(self) -> "Link":
+        """A link with a connection of its own, which gets this one's later tokens too."""
+        self._others.add(other := Link(self.settings))
+        return other
 
     def warn_deprecated(self, message: str | None) -> None:
         """Warns the caller of the calling function, once per message. A `DeprecationWarning` would be hidden."""

@@ -17,6 +17,7 @@ from ._imports import importing
 from ._inputs import request_inputs
 from ._keys import index_of, key_lists, microseconds
 from ._link import Handle
+from ._logger import Logger
 from ._progress import Progress
 from ._unavailable import UnavailableAnswer
 from .errors import InvalidInput, NotFound, Unavailable, _from_code, _from_message
@@ -118,6 +119,14 @@ class View(Handle[_native.View]):
         )
         found = await reads.wait(number)
         return Answer(self.name, found if partial else self._require_complete(found), index_of(keys))
+
+    def logger(self, *, max_bytes: int = 32 << 20, timeout: float = 30.0) -> Logger:
+        """Returns a logger for this view's answers. The view needs `logging`. This connects, so reuse the result.
+
+        max_bytes: requests are dropped while the unacknowledged rows have this size.
+        timeout: the seconds for which a write is retried before its rows are dropped, up to 60.
+        """
+        return Logger(self, max_bytes, timeout)
 
     def training_set(
         self,

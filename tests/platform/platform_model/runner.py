@@ -16,14 +16,28 @@ from tempfile import TemporaryDirectory
 from testbed import CAN_MOCK_CLOCKS, Testbed
 from waiting import WAIT_SECONDS_MAX, until
 
-from . import aggregates, batches, buffers, chains, checks, faults, horizon, loads, operations, quality, quorum, usage  # noqa: F401 (registers actions)
+from . import (  # noqa: F401 (registers actions)
+    aggregates,
+    batches,
+    buffers,
+    chains,
+    checks,
+    faults,
+    horizon,
+    loads,
+    models,
+    operations,
+    quality,
+    quorum,
+    usage,
+)
 from .model import CLUSTERS, GROUPS, Model, project_of
 from .registry import ACTIONS, Step, draw
 from .violation import Invariant, Violation
 from .world import Refused, World
 
 # Drawn last, so that a seed keeps its other themes.
-_ADDED = ["events", "quality", "chains", "buffers", "quorum", "horizon"]
+_ADDED = ["events", "quality", "chains", "buffers", "quorum", "horizon", "models"]
 THEMES = sorted({action.theme for action in ACTIONS.values() if action.theme} - {"kafka", *_ADDED}) + _ADDED
 
 
@@ -47,7 +61,7 @@ def themes_of(seed: int) -> list[str]:
     random = Random(f"themes {seed}")
     themes = {theme for theme in THEMES if random.random() < 0.5}
     themes |= {"mirrors"} if "moves" in themes else set()
-    themes |= {"history"} if "events" in themes else set()
+    themes |= {"history"} if themes & {"events", "models"} else set()
     return sorted(themes if CAN_MOCK_CLOCKS else themes - {"clocks"})
 
 

@@ -280,6 +280,19 @@ class FittedOn:
 
 
 @dataclass(frozen=True, kw_only=True)
+class Logging:
+    """The options of a view's log."""
+
+    sample: float | None = None
+    """The share of requests that are logged. The default is all."""
+    retention: timedelta | str | None = None
+    predictions: Sequence[str] | Mapping[str, FeatureType] | None = None
+    """The names of Float64 columns for the model's outputs, or names with types. The default is `prediction`."""
+    entities: Sequence[Entity | str] | None = None
+    """Entities whose keys callers log besides those of the view."""
+
+
+@dataclass(frozen=True, kw_only=True)
 class FeatureView(_Versioned):
     """The features that a model reads. A feature group in `features` expands to all its features."""
 
@@ -293,6 +306,7 @@ class FeatureView(_Versioned):
     tables: Mapping[str, Sequence[str | float | None]] | None = None
     """Named lists of constants for expressions, such as vocabularies."""
     fitted_on: FittedOn | None = None
+    logging: bool | Logging | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

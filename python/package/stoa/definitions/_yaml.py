@@ -9,7 +9,7 @@ from decimal import Decimal
 from typing import Any
 
 from ..errors import InvalidInput
-from ._kinds import Definition, Entity, Feature, FeatureGroup, FeatureView, Grant, Project, Source, name_of
+from ._kinds import Definition, Entity, Feature, FeatureGroup, FeatureView, Grant, Logging, Project, Source, name_of
 
 _KINDS = {
     Project: "project",
@@ -57,6 +57,8 @@ def _set_fields(part: Any) -> dict[str, Any]:
     }
     if isinstance(part, Feature) and part.type == "Json" and isinstance(part.default, dict | list):
         mapping["default"] = json.dumps(part.default)
+    elif isinstance(part, Logging) and isinstance(part.predictions, Mapping):
+        mapping["predictions"] = [{"name": name, "type": of} for name, of in part.predictions.items()]
     return mapping
 
 

@@ -1,0 +1,302 @@
+"""Logs the answers of a view in the background."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import threading
+import time
+import weakref
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any
+from uuid import UUID
+
+import numpy as np
+
+from . import _native
+from ._answer import Answer
+from ._buffer import close_at_exit, forget_closed
+from ._greenlets import blocking
+from ._inputs import input_values, request_inputs, to_python
+from ._link import Handle
+from ._terminal import escape_line
+from ._unavailable import UnavailableAnswer
+from .errors import InvalidInput, StoaError
+
+_SECONDS_MAX = 60
+_WARNING_PAUSE_S = 60
+# A forked process keeps this many requests while it connects.
+_WAITING_MAX = 1000
+_CONNECT_PAUSE_S = 1.0
+
+
+@dataclass(frozen=True)
+class LogCounts:
+    """What has become of the rows that this process has passed to a `Logger`."""
+
+    logged: int
+    """The rows that are written or still buffered."""
+    dropped: int
+    """The rows that were given up, because the buffer was full or the cluster did not take them."""
+    skipped: int
+    """The rows of requests outside the sample, or while the view had no `logging`."""
+    error: str | None
+    """Why rows were last dropped."""
+
+
+@dataclass(slots=True)
+class _Entry:
+    answer: Answer
+    request: tuple[str, str | None]
+    predictions: Any
+    keys: Mapping[str, Any]
+    shown: list[int] | None
+
+    def rows(self) -> int:
+        return len(self.answer if self.shown is None else self.shown)
+
+
+class Logger:
+    """A logger from `View.logger`. Thread-safe; a forked process starts with an empty buffer.
+
+    `log` never waits for the cluster. Rows that do not fit in the buffer, or that the cluster does not take, are
+    dropped, counted in `counts`, and reported to the `stoa` logger.
+    """
+
+    def __init__(self, view: Handle[_native.View], max_bytes: int, timeout: float) -> None:
+        if not (0 < timeout <= _SECONDS_MAX and max_bytes > 0):
+            raise InvalidInput(
+                f"got {timeout=} and {max_bytes=}; expected a positive timeout of up to {_SECONDS_MAX} seconds, and a "
+                "positive max_bytes"
+            )
+        self._view, self._options = view, (max_bytes, timeout)
+        self._sender = _Sender(view, self._options)
+        self._sender.connect()
+        self._adopt(self._sender)
+
+    @property
+    def counts(self) -> LogCounts:
+        """The counts so far."""
+        return self._own_sender().counts()
+
+    def log(
+        self,
+        answer: Answer,
+        request_id: str | int | UUID,
+        predictions: Any = None,
+        *,
+        shown: Iterable[int] | None = None,
+        model: str | None = None,
+        keys: Mapping[str, Any] | None = None,
+    ) -> bool:
+        """Logs an answer of the view. Returns whether it was buffered, and raises only for invalid arguments.
+
+        request_id: decides whether the request is in the sample, and joins it with outcomes. It is stored as text.
+        predictions: one value for each row of the answer. For several prediction columns, a dict of them.
+        shown: the numbers of the rows to log, in the order in which they were shown. Default: all.
+        model: the name of the model.
+        keys: a value or None for each key column of the `entities` in the view's `logging`.
+        """
+        if not isinstance(answer, Answer) or answer._name != self._view.name:
+            raise InvalidInput(f"expected an answer of {self._view.name}.get()")
+        if type(request_id) is not str:
+            request_id = _request_text(request_id)
+        if not (isinstance(model, str | None) and isinstance(keys, Mapping | None)):
+            raise InvalidInput("model must be a string, and keys a dict")
+        entry = _Entry(answer, (request_id, model), predictions, keys or {}, None if shown is None else _numbers(shown))
+        return self._own_sender().add(entry)
+
+    def flush(self) -> LogCounts:
+        """Waits until the rows so far are durable or dropped."""
+        return self._own_sender().flush()
+
+    def close(self) -> None:
+        """Flushes, and closes the logger's connection."""
+        if self._sender.process == os.getpid():
+            self._sender.close()
+
+    async def flush_async(self) -> LogCounts:
+        """The asyncio version of `flush`. `log` needs none."""
+        return await asyncio.to_thread(self.flush)
+
+    def __enter__(self) -> Logger:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Logger:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await asyncio.to_thread(self.close)
+
+    def __repr__(self) -> str:
+        return f"<stoa.Logger of {self._view.name}>"
+
+    def _adopt(self, sender: _Sender) -> None:
+        self._senders = {**getattr(self, "_senders", {}), sender.process: sender}
+        close_at_exit(sender)
+        weakref.finalize(self, sender.close_and_log).atexit = False
+
+    def _own_sender(self) -> _Sender:
+        if self._sender.process != os.getpid():
+            new = _Sender(self._view, self._options)
+            self._sender = self._senders.setdefault(new.process, new)
+            if self._sender is new:
+                self._adopt(new)
+                threading.Thread(target=new.keep_connecting, name="stoa logger", daemon=True).start()
+        return self._sender
+
+
+class _Sender:
+    """The native logger of one process. It has its own connection, so that sending never runs inside a read."""
+
+    def __init__(self, view: Handle[_native.View], options: tuple[int, float]) -> None:
+        self.link, self.name, self.process = view._link, view.name, os.getpid()
+        self._own_link, self._options = view._link.another(), options
+        self._native: _native.Logger | None = None
+        self._lock, self._is_ready = threading.RLock(), threading.Event()
+        self._waiting: list[_Entry] = []
+        self._is_closed = False
+        # What the native logger does not count, or no longer does.
+        self._counts = LogCounts(0, 0, 0, None)
+        self._reported, self._next_warning = 0, 0.0
+
+    def connect(self) -> None:
+        view = blocking(self._own_link.connection().view, self.name)
+        native = blocking(_native.Logger, view, *self._options)
+        with self._lock:
+            for entry in self._waiting:
+                try:
+                    _log(native, entry)
+                except InvalidInput as error:
+                    self._drop(entry.rows(), str(error))
+            self._native, self._waiting = None if self._is_closed else native, []
+        self._is_ready.set()
+
+    def keep_connecting(self) -> None:
+        while not (self._is_closed or self._is_ready.is_set()):
+            try:
+                self.connect()
+            except StoaError as error:
+                self._drop_waiting(str(error))
+                time.sleep(_CONNECT_PAUSE_S)
+
+    def add(self, entry: _Entry) -> bool:
+        if time.monotonic() >= self._next_warning:
+            self._warn_of_drops()
+        if isinstance(entry.answer, UnavailableAnswer):
+            return self._drop(entry.rows(), "the view was not open yet")
+        if (native := self._native) is None:
+            with self._lock:
+                if self._is_closed:
+                    return self._drop(entry.rows(), "the logger is closed")
+                if (native := self._native) is None:
+                    return self._keep(entry)
+        return _log(native, entry)
+
+    def counts(self) -> LogCounts:
+        own, native = self._counts, self._native
+        logged, dropped, skipped, error = (
+            native.counts() if native else (sum(map(_Entry.rows, self._waiting)), 0, 0, None)
+        )
+        return LogCounts(own.logged + logged, own.dropped + dropped, own.skipped + skipped, error or own.error)
+
+    def flush(self, run: Any = blocking) -> LogCounts:
+        if self._waiting and not self._is_ready.wait(self._options[1]):
+            self._drop_waiting("this process has not reconnected to the cluster")
+        if native := self._native:
+            run(native.flush)
+        return self.counts()
+
+    def close(self, run: Any = blocking) -> None:
+        self.flush(run)
+        with self._lock:
+            self._counts, self._native, self._is_closed = self.counts(), None, True
+        self._own_link.close()
+        self._warn_of_drops()
+        forget_closed(self)
+
+    def close_and_log(self) -> None:
+        # A finalizer must not switch greenlets, and no thread can start while the interpreter exits.
+        if self.process == os.getpid():
+            self.close(lambda call: call())
+
+    def _keep(self, entry: _Entry) -> bool:
+        if len(self._waiting) >= _WAITING_MAX:
+            return self._drop(entry.rows(), "this process is still connecting")
+        # The caller may reuse its arrays.
+        given = entry.predictions
+        entry.predictions = (
+            {name: _copy(of) for name, of in given.items()} if isinstance(given, Mapping) else _copy(given)
+        )
+        entry.keys = dict(entry.keys)
+        self._waiting.append(entry)
+        return True
+
+    def _drop(self, rows: int, why: str) -> bool:
+        with self._lock:
+            own = self._counts
+            self._counts = LogCounts(own.logged, own.dropped + rows, own.skipped, why)
+        return False
+
+    def _drop_waiting(self, why: str) -> None:
+        with self._lock:
+            if self._waiting:
+                self._drop(sum(map(_Entry.rows, self._waiting)), why)
+                self._waiting = []
+
+    def _warn_of_drops(self) -> None:
+        counts = self.counts()
+        self._next_warning = time.monotonic() + (_WARNING_PAUSE_S if counts.dropped > self._reported else 1)
+        if counts.dropped > self._reported:
+            rows, self._reported = counts.dropped - self._reported, counts.dropped
+            logging.getLogger("stoa").warning(
+                "%s: dropped %d logged rows: %s", self.name, rows, escape_line(counts.error or "")
+            )
+
+
+def _log(native: _native.Logger, entry: _Entry) -> bool:
+    predictions = entry.predictions
+    if predictions is None:
+        predictions = {}
+    elif not isinstance(predictions, Mapping):
+        names = [name for name, _ in native.predictions()]
+        if len(names) != 1:
+            raise InvalidInput(f"pass the predictions as a dict; the view's `logging` has {', '.join(names) or 'none'}")
+        predictions = {names[0]: predictions}
+    columns = [(name, _column(name, native.type_of(name), values)) for name, values in predictions.items()]
+    keys = [(name, input_values(name, native.type_of(name) or "", [key])) for name, key in entry.keys.items()]
+    return native.log(entry.answer._found, entry.request, columns, keys, entry.shown)
+
+
+def _column(name: str, kind: str | None, values: Any) -> Any:
+    """A Float64 array, or a list of the values that the extension takes."""
+    if kind is None:
+        return []
+    if isinstance(values, np.ndarray) and kind == "Float64" and values.dtype.kind in "fiub":
+        if values.ndim > 1 and values.shape[1:] != (1,):
+            raise InvalidInput(f"prediction {name} has the shape {values.shape}; pass one number for each row")
+        return values.astype(np.float64, copy=False).reshape(-1)
+    return request_inputs({name: values}, {name: kind}, None)[0]
+
+
+def _copy(values: Any) -> Any:
+    return values.copy() if isinstance(values, np.ndarray | list) else to_python(values)
+
+
+def _request_text(request_id: object) -> str:
+    if isinstance(request_id, bool) or not isinstance(request_id, str | int | UUID | np.integer):
+        raise InvalidInput(f"the request ID is {request_id!r:.60}; expected a string, an integer or a UUID")
+    return str(request_id)
+
+
+def _numbers(shown: Iterable[int]) -> list[int]:
+    given = to_python(shown)
+    numbers = list(map(to_python, given)) if isinstance(given, Iterable) else [None]
+    if not all(type(number) is int and 0 <= number < 1 << 31 for number in numbers):
+        raise InvalidInput("shown must list row numbers from 0; for a mask, pass numpy.flatnonzero(mask)")
+    return numbers

@@ -1,0 +1,207 @@
+"""A view's log has what its callers were served, and logging never waits for the cluster."""
+
+import itertools
+import logging
+import multiprocessing
+import re
+import time
+import warnings
+from dataclasses import replace
+from datetime import datetime, timedelta, timezone
+from pathlib import Path
+from uuid import UUID
+
+import numpy as np
+import pytest
+
+import stoa
+from support import command, eventually, frozen
+
+ROOT = Path(__file__).parents[2]
+_numbers = itertools.count()
+
+
+class Shop:
+    """Products 1 and 2 in a project of their own, and a view with an input."""
+
+    def __init__(self, client, **options):
+        self.client, self.project = client, f"logged{next(_numbers)}"
+        features = [stoa.Feature("price", "Float32"), stoa.Feature("title", "String"), stoa.Feature("stock", "Int8")]
+        self.group = stoa.FeatureGroup("items", project=self.project, entity="log_item", features=features)
+        self.definition = stoa.FeatureView(
+            "rank",
+            project=self.project,
+            entities=["log_item"],
+            features=[self.group],
+            inputs={"budget": "Float64"},
+            on_demand=[stoa.OnDemandFeature("is_cheap", "price < budget"), stoa.OnDemandFeature("at", "now()")],
+            logging=stoa.Logging(**options) if options else True,
+        )
+        entities = [stoa.Entity(f"log_{name}", keys={f"{name}_no": "Int64"}) for name in ("item", "buyer")]
+        client.apply(stoa.Project(self.project), entities, self.group, self.definition)
+        client.group(self.group).write(
+            {"item_no": [1, 2], "price": [1.5, 9.0], "title": ["tea", None], "stock": [3, 4]}
+        )
+        self.view, self.log = client.view(self.definition), f"{self.project}/rank_log@1"
+
+    def get(self, items=(1, 2, 3), **options):
+        return self.view.get({"item_no": list(items)}, inputs={"budget": 5.0}, max_age=0, **options)
+
+    def rows(self, *columns):
+        table = self.client.group(self.log).history.read(progress=False).to_arrow()
+        return list(zip(*(table[name].to_pylist() for name in columns), strict=True))
+
+
+@pytest.fixture
+def shop(client):
+    shops = []
+
+    def shop(**options):
+        shops.append(Shop(client, **options))
+        return shops[-1]
+
+    yield shop
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        for one in shops:
+            client.apply(stoa.Project(one.project), one.group, delete=True)
+
+
+def test_the_log_has_the_shown_rows_with_their_keys_inputs_values_statuses_and_predictions(shop):
+    shop = shop(predictions={"score": "Float64", "label": "String"}, entities=["log_buyer"])
+    now, started = datetime(2027, 1, 2, tzinfo=timezone.utc), datetime.now(timezone.utc)
+    answer, ended = shop.get([1, 2, 3, None], now=now), datetime.now(timezone.utc)
+    time.sleep(0.05)
+    with shop.view.logger() as logger:
+        predictions = {"score": np.array([0.5, 0.25, 0.125, 1], np.float32), "label": "all"}
+        assert logger.log(
+            answer, UUID(int=7), predictions, shown=np.array([2, 1, 0, 3]), model="m@3", keys={"buyer_no": 9}
+        )
+    assert logger.counts == stoa.LogCounts(4, 0, 0, None)
+
+    assert shop.rows("log_position", "item_no", "price", "title", "stock", "is_cheap", "score", "log_statuses") == [
+        (0, 3, None, None, None, None, 0.125, "---nnn"),
+        (1, 2, 9.0, None, 4, False, 0.25, None),
+        (2, 1, 1.5, "tea", 3, True, 0.5, None),
+        (3, None, None, None, None, None, 1.0, "---nnn"),
+    ]
+    [(*same, at)] = set(shop.rows("request_id", "buyer_no", "budget", "label", "log_model", "log_now", "log_time"))
+    assert same == [str(UUID(int=7)), 9, 5.0, "all", "m@3", now]
+    assert started - timedelta(milliseconds=5) <= at <= ended
+
+
+def test_mistakes_raise_even_outside_the_sample_and_log_nothing(shop, doubles):
+    shop = shop(sample=0, entities=["log_buyer"])
+    answer, buyer = shop.get(), {"keys": {"buyer_no": None}}
+    with shop.view.logger() as logger:
+        for message, arguments, options in [
+            ("an answer of", (doubles.get([1]), "r"), buyer),
+            ("request ID has 0 bytes", (answer, ""), buyer),
+            ("expected a string", (answer, None), buyer),
+            ("has 2 values", (answer, "r", [1, 2]), buyer),
+            ("no prediction score; it has prediction", (answer, "r", {"score": [1, 2, 3]}), buyer),
+            ("shape", (answer, "r", np.ones((3, 2))), buyer),
+            ("row 3 was shown", (answer, "r"), buyer | {"shown": [3]}),
+            ("flatnonzero", (answer, "r"), buyer | {"shown": np.array([True, False, True])}),
+            ("buyer_no is missing", (answer, "r"), {}),
+            ("not a value of type Int64", (answer, "r"), {"keys": {"buyer_no": "x"}}),
+        ]:
+            with pytest.raises(stoa.InvalidInput, match=message):
+                logger.log(*arguments, **options)
+        assert not logger.log(answer, "r", **buyer)
+        assert logger.flush() == stoa.LogCounts(0, 0, 3, None)
+    with pytest.raises(stoa.InvalidInput, match="add `logging: true`"):
+        doubles.logger()
+
+
+def test_a_stalled_cluster_costs_rows_but_no_time(shop, client, caplog):
+    shop = shop()
+    answer = shop.get(range(1000))
+    with shop.view.logger(max_bytes=200_000) as logger, caplog.at_level(logging.WARNING, "stoa"):
+        with frozen(client):
+            buffered = sum(logger.log(answer, number) for number in range(200))
+        assert 0 < buffered < 10
+        assert logger.flush() == stoa.LogCounts(
+            1000 * buffered, 1000 * (200 - buffered), 0, "the buffer of 200000 bytes is full"
+        )
+        assert logger.log(answer, "later")
+    assert "dropped" in caplog.text
+    assert len(set(shop.rows("request_id", "log_position"))) == 1000 * (buffered + 1)
+
+
+def test_an_answer_of_several_multi_gets_keeps_its_order(shop):
+    shop = shop()
+    with shop.view.logger() as logger:
+        logger.log(shop.get(range(9000)), 1, np.arange(9000), shown=[8999, 1, 2, 4096])
+    assert shop.rows("item_no", "prediction") == [(8999, 8999), (1, 1), (2, 2), (4096, 4096)]
+
+
+def test_a_forked_process_logs_its_own_rows_and_flushes_at_exit(shop):
+    shop = shop()
+    with shop.view.logger() as logger:
+        logger.log(shop.get([1]), "parent")
+        child = multiprocessing.get_context("fork").Process(target=lambda: logger.log(shop.get([2]), "child"))
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore", DeprecationWarning)
+            child.start()
+        child.join()
+    assert sorted(shop.rows("request_id", "item_no")) == [("child", 2), ("parent", 1)]
+
+
+def test_files_define_only_the_view_and_its_log_stays_as_long_as_the_view(shop, client):
+    shop = shop(sample=0.25, retention="90d", predictions={"label": "String"})
+    project = stoa.Project(shop.project)
+    command(client, "export", "--only", shop.project, "exported")
+    [text] = [path.read_text() for path in Path("exported").rglob("rank*")]
+    assert '"sample": 0.25, "retention": "90d"' in text
+    assert not client.plan(Path("exported"), delete=True)
+    with pytest.raises(stoa.Conflict, match="remove `logging` from the view first"):
+        client.drop("group", shop.log)
+    with pytest.raises(stoa.InvalidInput, match="two columns named price"):
+        client.apply(replace(shop.definition, logging=stoa.Logging(predictions=["price"])))
+    with pytest.raises(stoa.InvalidInput, match="set `logging` on its view"):
+        client.apply(replace(shop.group, name="own_log", entity="stoa_log_row"))
+
+    client.apply(project, shop.group, replace(shop.definition, logging=False), delete=True)
+    assert "label" in client.group(shop.log).features
+    assert f"- group {shop.log}" in str(client.plan(project, shop.group, delete=True))
+
+
+@pytest.mark.full
+def test_an_open_logger_follows_the_setting_and_a_wider_type(shop, client):
+    shop = shop(sample=0)
+    with shop.view.logger() as logger:
+        wider = [*shop.group.features[:2], stoa.Feature("stock", "Int32")]
+        client.apply(replace(shop.group, features=wider), replace(shop.definition, logging=True))
+        client.group(shop.group).write({"item_no": [1], "stock": [100_000]})
+        eventually(lambda: logger.log(shop.get([1]), "wide"))
+        logger.flush()
+        client.apply(replace(shop.definition, logging=False))
+        eventually(lambda: not logger.log(shop.get([1]), "off", shown=[]))
+    assert shop.rows("request_id", "stock") == [("wide", 100_000)]
+
+
+def test_the_example_of_the_guide(client):
+    page = (ROOT / "docs/guides/logging.md").read_text()
+    product, customer = (stoa.Entity(name, keys={f"{name}_id": "Int64"}) for name in ("product", "customer"))
+    products = stoa.FeatureGroup(
+        "products", project="shop", entity=product, features=[stoa.Feature("price", "Float64")]
+    )
+    client.apply(stoa.Project("shop"), product, customer, products)
+    client.apply(re.search(r"(?s)```yaml\n(.*?)```", page)[1].replace("sample: 0.1", "sample: 1"))
+    client.group(products).write({"product_id": [1, 2, 3], "price": [3.0, 1.0, 2.0]})
+
+    class Model:
+        def predict(self, matrix):
+            return matrix[:, 0]
+
+    names = {"client": client, "model": Model(), "np": np}
+    exec(re.search(r"(?s)```python\n(.*?)```", page)[1], names)
+    assert names["rank"]("r1", 7, [1, 2, 3]) == [1, 3, 2]
+    names["logger"].close()
+    rows = client.group("shop/rank_log@1").history.read(progress=False).to_arrow().to_pydict()
+    assert (rows["product_id"], rows["score"], set(rows["customer_id"])) == ([1, 3, 2], [3.0, 2.0, 1.0], {7})
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        client.drop("view", "shop/rank@1")
+        client.drop("group", "shop/rank_log@1")

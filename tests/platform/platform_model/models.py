@@ -1,0 +1,119 @@
+"""A model's life on top of a feature group: fitting, batch scoring, logging and retirement."""
+
+import warnings
+from collections.abc import Callable
+from typing import TypeVar
+
+import documents
+import stoa
+from node_processes import stop
+from stoa.encoders import Hash
+from waiting import poll
+
+from . import checks, remedies, usage
+from .model import GROUPS, KEYS, Model, now, project_of
+from .registry import action
+from .violation import Invariant, Violation
+from .world import World
+
+Result = TypeVar("Result")
+
+ERASED = KEYS[-1]
+
+
+def _has_history(model: Model, group: str) -> bool:
+    return usage.exists(model, group) and model.has_history(group)
+
+
+def _can_log(model: Model, group: str, meanwhile: str) -> bool:
+    return _has_history(model, group) and (meanwhile != "forget" or "erasure" in model.themes)
+
+
+@action(GROUPS, ("nothing", "restart", "archiver_down", "forget"), theme="models", weight=3, when=_can_log)
+def log_requests(world: World, group: str, meanwhile: str) -> None:
+    """The log has each shown row once, with the values that were served, unless its customer is erased."""
+    model, cluster = world.model, world.owner(group)
+    name = _new_view(world, group, logging=True)
+    view = _eventually(world, lambda: world.client.view(f"{name}@1"))
+    if meanwhile == "archiver_down":
+        stop(world.workers.pop((cluster.name, "archiver")))
+    shown = [*KEYS[:0:-1], len(KEYS)]
+    with _eventually(world, lambda: view.logger(timeout=60)) as logger:
+        answer = _eventually(world, lambda: view.get([*KEYS, None], max_age=0))
+        logger.log(answer, "request", [key / 2 for key in range(len(answer))], shown=shown)
+        if (counts := logger.flush()).dropped:
+            raise Violation(Invariant.HEALTH, f"the log of {name} took no rows: {counts}")
+    if meanwhile in ("restart", "archiver_down"):
+        cluster.kill()
+        cluster.launch()
+        world.start_workers()
+        remedies.heal(world)
+    elif meanwhile == "forget":
+        usage.forget(world, ERASED)
+
+    served, keys = [*model.column(group, "n"), None], [*KEYS, None]
+    expected = [(keys[row], served[row], row / 2) for row in shown if not (meanwhile == "forget" and row == ERASED)]
+    rows = _eventually(world, lambda: world.client.group(f"{name}_log@1").history.read(progress=False)).to_arrow()
+    got = list(zip(*(rows[column].to_pylist() for column in ("customer_id", "n", "prediction")), strict=True))
+    if got != expected:
+        invariant = Invariant.FORWARD if len(got) > len(expected) else Invariant.COPIES
+        raise Violation(invariant, f"the log of {name} has {got}, expected {expected}")
+    world.apply()
+
+
+@action(GROUPS, theme="models", weight=2, when=_has_history)
+def score_all(world: World, group: str) -> None:
+    """A scoring set has the keys that have a value, with that value."""
+    checks.flush_history(world, group)
+    expected = {key: value for key, value in enumerate(world.model.column(group, "n")) if value is not None}
+    rows = _eventually(world, lambda: world.view(f"{group}_n@1").scoring_set(progress=False)).to_arrow().to_pydict()
+    got = {key: value for key, value in zip(rows["customer_id"], rows["n"], strict=True) if value is not None}
+    if got != expected:
+        raise Violation(Invariant.COPIES, f"a scoring set of {group} has {got}, expected {expected}")
+
+
+@action(GROUPS, theme="models", weight=2, when=_has_history)
+def fit_and_retire(world: World, group: str) -> None:
+    """A fitted version serves what it trains on. The first version, which was just read, is not dropped as unused."""
+    name, labels = _new_view(world, group), [{"customer_id": key, "t": now()} for key in KEYS]
+    checks.flush_history(world, group)
+    first = _eventually(world, lambda: world.client.view(f"{name}@1"))
+    training = _eventually(world, lambda: first.training_set(labels, "t", name=name.split("/")[1], progress=False))
+    world.client.apply(first.fit(training, [Hash("n", 1000)]))
+    fitted = _eventually(world, lambda: world.client.view(f"{name}@2"))
+    online = _eventually(world, lambda: fitted.get(list(KEYS), max_age=0)).to_dict()
+    offline = _eventually(world, lambda: fitted.training_set(labels, "t", progress=False)).to_arrow().to_pydict()
+    ((feature, values),) = online.items()
+    has_value = [value is not None for value in world.model.column(group, "n")]
+    if values != offline[feature] or [value is not None for value in values] != has_value:
+        raise Violation(Invariant.COPIES, f"{name}@2 serves {values}, but trains on {offline[feature]}")
+
+    world.home.apply(documents.view(name, f"{group}.n") | {"deprecated": {"on": "2099-01-01", "use": f"{name}@2"}})
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", FutureWarning)
+        _eventually(world, lambda: first.get(list(KEYS), max_age=0))
+    if world.run(world.home, "drop", "view", f"{name}@1", "--if-unused").code == 0:
+        raise Violation(Invariant.REFUSAL, f"{name}@1 was dropped as unused just after a read")
+    world.apply()
+
+
+def _new_view(world: World, group: str, **options: object) -> str:
+    world.model.serial += 1
+    name = f"{project_of(group)}/model{world.model.serial}"
+    world.home.apply(documents.view(name, f"{group}.n") | options)
+    return name
+
+
+def _eventually(world: World, call: Callable[[], Result]) -> Result:
+    """A new definition takes a moment to reach the other cluster and its archiver."""
+
+    def attempt() -> Result | stoa.StoaError:
+        try:
+            return call()
+        except stoa.StoaError as error:
+            return error
+
+    result = poll(attempt, lambda result: not isinstance(result, stoa.StoaError), world.patience)
+    if isinstance(result, stoa.StoaError):
+        raise Violation(Invariant.HEALTH, repr(result)) from result
+    return result
