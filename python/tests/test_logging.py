@@ -133,7 +133,8 @@ def test_an_answer_of_several_multi_gets_keeps_its_order(shop):
     shop = shop()
     with shop.view.logger() as logger:
         logger.log(shop.get(range(9000)), 1, np.arange(9000), shown=[8999, 1, 2, 4096])
-    assert shop.rows("item_no", "prediction") == [(8999, 8999), (1, 1), (2, 2), (4096, 4096)]
+    rows = sorted(shop.rows("log_position", "item_no", "prediction"))
+    assert rows == [(0, 8999, 8999), (1, 1, 1), (2, 2, 2), (3, 4096, 4096)]
 
 
 def test_a_forked_process_logs_its_own_rows_and_flushes_at_exit(shop):
@@ -164,7 +165,7 @@ def test_files_define_only_the_view_and_its_log_stays_as_long_as_the_view(shop, 
 
     client.apply(project, shop.group, replace(shop.definition, logging=False), delete=True)
     assert "label" in client.group(shop.log).features
-    assert f"- group {shop.log}" in str(client.plan(project, shop.group, delete=True))
+    assert f"delete group {shop.log}" in str(client.plan(project, shop.group, delete=True))
 
 
 @pytest.mark.full
@@ -172,7 +173,8 @@ def test_an_open_logger_follows_the_setting_and_a_wider_type(shop, client):
     shop = shop(sample=0)
     with shop.view.logger() as logger:
         wider = [*shop.group.features[:2], stoa.Feature("stock", "Int32")]
-        client.apply(replace(shop.group, features=wider), replace(shop.definition, logging=True))
+        shop.group = replace(shop.group, features=wider)
+        client.apply(shop.group, replace(shop.definition, logging=True))
         client.group(shop.group).write({"item_no": [1], "stock": [100_000]})
         eventually(lambda: logger.log(shop.get([1]), "wide"))
         logger.flush()
@@ -182,12 +184,14 @@ def test_an_open_logger_follows_the_setting_and_a_wider_type(shop, client):
 
 
 def test_the_example_of_the_guide(client):
-    page = (ROOT / "docs/guides/logging.md").read_text()
-    product, customer = (stoa.Entity(name, keys={f"{name}_id": "Int64"}) for name in ("product", "customer"))
+    page = (ROOT / "docs/guides/logging.md").read_text().replace("shop", "guide")
+    # Other tests define entities with the guide's names.
+    page = page.replace("[product]", "[guide_product]").replace("[customer]", "[guide_customer]")
+    product, customer = (stoa.Entity(f"guide_{name}", keys={f"{name}_id": "Int64"}) for name in ("product", "customer"))
     products = stoa.FeatureGroup(
-        "products", project="shop", entity=product, features=[stoa.Feature("price", "Float64")]
+        "products", project="guide", entity=product, features=[stoa.Feature("price", "Float64")]
     )
-    client.apply(stoa.Project("shop"), product, customer, products)
+    client.apply(stoa.Project("guide"), product, customer, products)
     client.apply(re.search(r"(?s)```yaml\n(.*?)```", page)[1].replace("sample: 0.1", "sample: 1"))
     client.group(products).write({"product_id": [1, 2, 3], "price": [3.0, 1.0, 2.0]})
 
@@ -199,9 +203,9 @@ def test_the_example_of_the_guide(client):
     exec(re.search(r"(?s)```python\n(.*?)```", page)[1], names)
     assert names["rank"]("r1", 7, [1, 2, 3]) == [1, 3, 2]
     names["logger"].close()
-    rows = client.group("shop/rank_log@1").history.read(progress=False).to_arrow().to_pydict()
+    rows = client.group("guide/rank_log@1").history.read(progress=False).to_arrow().to_pydict()
     assert (rows["product_id"], rows["score"], set(rows["customer_id"])) == ([1, 3, 2], [3.0, 2.0, 1.0], {7})
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
-        client.drop("view", "shop/rank@1")
-        client.drop("group", "shop/rank_log@1")
+        client.drop("view", "guide/rank@1")
+        client.drop("group", "guide/rank_log@1")
