@@ -555,9 +555,16 @@ const ENCODED_READ: &str = "get fitted/codes@1 shirt_id=1 --deadline-ms 20000";
 const ENCODED_DIGITS: &str = "2422512";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directories_of_version_24_open_with_encoders() -> anyhow::Result<()> {
+async fn directories_of_version_24_open_with_encoders_and_logs() -> anyhow::Result<()> {
     let more = async |dir: &Path| {
         expect_output(dir, ENCODED_READ, 0, ENCODED_DIGITS).await?;
+        expect_output(dir, "describe fitted/colors_log@1", 0, "locker_id").await?;
+        let (client, log) = (connect(dir).await?, "fitted/colors_log@1");
+        let mut changes = client.changes(log, stoa_client::After::Start).await?;
+        let has_row = |rows: &stoa_protocol::RowBatch| rows.bytes().windows(10).any(|text| text == b"label 2424");
+        while !matches!(changes.next(LIMIT).await?, Some(stoa_client::Change::Batch { batch, .. }) if has_row(&batch.rows))
+        {
+        }
         expect_output(dir, "lineage fitted/codes@1.total", 0, "training set fitted/may").await
     };
     tokio::time::timeout(4 * LIMIT, opens("version-24", more)).await?
