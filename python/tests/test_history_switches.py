@@ -181,6 +181,12 @@ def test_a_plain_rollback_does_not_reach_past_much_later_writes():
         check_is_last(table, 0, 1, "a load")
 
 
+def test_the_fifth_history_format_opens():
+    table = fixture_table(5)
+    labels = {"customer_id": [1, 2, 3], "t": times([table.state.complete_us] * 3)}
+    assert Joiner(None)(view_of(table), pins_of(table), labels)["n"].to_pylist() == [11, 22, 30]
+
+
 def test_the_third_history_format_opens():
     table = fixture_table(3)
     replacement, rollback = table.state.switches

@@ -70,10 +70,9 @@ def test_writes_go_to_history_and_everything_online_is_refused(cluster: Cluster)
             online()
     assert FULL in trained(cluster, as_served=True)
     assert "offline-only" in cluster.run("dump", FULL, "rows.parquet").output
-    assert "accepts no online writes" in str(cluster.try_write(NAME, {1: 1}))
     assert json.loads(cluster.must("describe", FULL, "--json"))["unserved"] == "offline"
-    source = {"kind": "source", "project": "shop", "name": "s", "group": FULL, "topic": "t", "format": "json"}
-    assert "cannot have the source shop/s" in cluster.try_apply(source).output
+    source = {"kind": "source", "project": "shop", "name": "s", "group": FULL, "topic": "t", "format": "debezium"}
+    assert "`format: debezium` needs online rows" in cluster.try_apply(source).output
     assert "needs `history: true`" in cluster.try_apply(group(NAME, history=False, online=False)).output
 
     with pytest.raises(stoa.InvalidInput, match="the 2 rows"):

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use stoa_client::AdminError;
 use stoa_env::Transport;
+use stoa_protocol::FeatureGroupId;
 use stoa_protocol::history::{HistoryReport, HistoryStatus};
 
 use crate::Client;
@@ -33,8 +34,20 @@ pub async fn hand_over_histories(project: &str, [old, target]: [&Client; 2]) -> 
 
 /// Lets running archivers commit the last writes. If one does not, the target's archiver records a gap.
 pub(crate) async fn flush_histories<T: Transport>(project: &str, old: &Client<T>) {
+    if flush(old, |of| of.group.project == project).await.is_none() {
+        tracing::warn!(project, "the old cluster's archiver has not confirmed the last writes before a move");
+    }
+}
+
+/// Whether an archiver has confirmed that a history has all writes so far.
+pub(crate) async fn is_flushed<T: Transport>(group: FeatureGroupId, old: &Client<T>) -> bool {
+    flush(old, |of| of.group_id == group).await == Some(1)
+}
+
+/// Returns how many of the wanted histories have confirmed a flush, or `None` if a running archiver has not in time.
+async fn flush<T: Transport>(old: &Client<T>, is_wanted: impl Fn(&HistoryStatus) -> bool) -> Option<usize> {
     let is_running = |of: &HistoryStatus| {
-        of.group.project == project
+        is_wanted(of)
             && !of.report.archiver.is_empty()
             && of.report.problem.is_empty()
             && of.report_age_us.is_some_and(|us| us < REPORT_AGE_US_MAX)
@@ -43,15 +56,17 @@ pub(crate) async fn flush_histories<T: Transport>(project: &str, old: &Client<T>
         let ids = Vec::from_iter(old.histories(DEADLINE).await?.into_iter().filter(is_running).map(|of| of.group_id));
         let requests = Vec::from_iter(ids.iter().map(|id| old.request_history_flush(*id, DEADLINE)));
         let tickets = BTreeMap::from_iter(ids.into_iter().zip(try_join_all(requests).await?));
-        let is_pending = |of: &HistoryStatus| is_running(of) && Some(&of.report.flush_done) < tickets.get(&of.group_id);
-        while !tickets.is_empty() && old.histories(DEADLINE).await?.iter().any(is_pending) {
+        let is_done = |of: &HistoryStatus| tickets.get(&of.group_id).map(|ticket| of.report.flush_done >= *ticket);
+        while !tickets.is_empty() {
+            let histories = old.histories(DEADLINE).await?;
+            if !histories.iter().any(|of| is_running(of) && is_done(of) == Some(false)) {
+                return Ok(histories.iter().filter(|of| is_done(of) == Some(true)).count());
+            }
             stoa_env::sleep(POLL_PAUSE).await;
         }
-        Ok::<_, AdminError>(())
+        Ok::<_, AdminError>(0)
     };
-    if !matches!(stoa_env::timeout(FLUSH_LIMIT, flush).await, Ok(Ok(()))) {
-        tracing::warn!(project, "the old cluster's archiver has not confirmed the last writes before a move");
-    }
+    stoa_env::timeout(FLUSH_LIMIT, flush).await.ok()?.ok()
 }
 
 pub(crate) async fn copy_training_records<T: Transport>(

@@ -90,7 +90,7 @@ impl ClusterMetadata {
 
     /// A load's generation has copies of all that the sources wrote meanwhile, so they keep their checkpoints.
     /// Aggregates that are filled from history get no such copies, and their sources return to the start of the fill.
-    fn continue_sources(&mut self, before: &Self, to: FeatureGroupId, now_us: i64) -> Result<(), ErrorBody> {
+    pub(crate) fn continue_sources(&mut self, before: &Self, to: FeatureGroupId, now_us: i64) -> Result<(), ErrorBody> {
         for source in before.catalog.sources_of(before.catalog.generations(to).expect("it was hidden").current.id) {
             let saved = match before.catalog.hidden(to).filter(|hidden| !hidden.sources.is_empty()) {
                 Some(hidden) => self.position_after_rollback(source, &hidden.sources, now_us),

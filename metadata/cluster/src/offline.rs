@@ -7,6 +7,7 @@ use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::generation::{Activation, Cause, Fill, GenerationCommand, Origin};
 use stoa_protocol::offline::{EMPTY_INPUT, Unserved};
 use stoa_protocol::tagged::Tag;
+use stoa_protocol::versions::LOGGING_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
 use crate::{ClusterMetadata, MetadataCommand, reject};
@@ -88,7 +89,11 @@ impl ClusterMetadata {
         fill.origin = Some(Origin::new(self.map.cluster, id, now_us));
         self.change_generation(&GenerationCommand::Describe((empty, fill)), now_us)?;
         activation.generations.push((empty, None));
+        let before = self.clone();
         self.change_generation(&GenerationCommand::Switch(activation), now_us)?;
+        if self.cluster_version >= LOGGING_VERSION {
+            self.continue_sources(&before, empty, now_us)?;
+        }
         self.set_transition(id, None);
         self.loads.move_tables(&known.group, empty);
         self.apply_backup(&BackupCommand::FinishRestore(FinishRestore { groups: vec![empty] }), &ExtensionMap::new())

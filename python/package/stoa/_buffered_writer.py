@@ -56,8 +56,6 @@ class BufferedWriter:
                 f"got {linger=}, {timeout=} and {max_bytes=}; expected a linger from 0 to {_SECONDS_MAX} seconds, "
                 f"a positive timeout of up to {_SECONDS_MAX} seconds, and a positive max_bytes"
             )
-        if not group.online:
-            raise InvalidInput(f"{group.name} is offline-only; use Group.write")
         self._group, self._options = group, (linger, max_bytes, timeout)
         self._buffers: dict[int, Buffer] = {}
         self._latest = self._buffer()

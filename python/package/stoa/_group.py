@@ -31,7 +31,7 @@ from ._write import (
     to_batch,
     write_batch,
 )
-from .errors import Conflict, InvalidInput, NotFound, StoaError, _from_code
+from .errors import Conflict, Forbidden, InvalidInput, NotFound, StoaError, _from_code
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -41,6 +41,8 @@ if TYPE_CHECKING:
 
 class Group(Handle[_native.Group]):
     """An open feature group. `keys` and `features` map names to types, in order."""
+
+    _is_known_online = False
 
     @property
     def entity(self) -> str:
@@ -96,7 +98,8 @@ class Group(Handle[_native.Group]):
                 raise self._other_keys()
             lists, time = key_lists(keys, self.keys), microseconds(at) if at else blocking(native.now_us)
             try:
-                return blocking(native.put, [], lists, [(time, 0, None)] * len(lists[0]))
+                if self._was_online(native):
+                    return blocking(native.put, [], lists, [(time, 0, None)] * len(lists[0]))
             except StoaError as error:
                 if not is_offline_refusal(error):
                     raise
@@ -164,7 +167,22 @@ class Group(Handle[_native.Group]):
         if not self.keys:
             # Keys that are passed without column names refer to these columns for as long as this handle exists.
             self._key_names = list(keys)
+        self._is_known_online = False
         super()._adopt(keys, features)
+
+    def _was_online(self, native: _native.Group) -> bool:
+        """Asks only until it has been online once, because that takes as long as a small write.
+
+        If it has gone offline since, nodes pass the rows to the archiver.
+        """
+        if not self._is_known_online:
+            try:
+                found = blocking(_native.unserved, native)
+            except (Forbidden, InvalidInput, NotFound):
+                # The write reports the cause, or follows the feature group to its new cluster.
+                return True
+            self._is_known_online = not found or found[0] == "unfilled"
+        return self._is_known_online
 
     def _other_keys(self) -> StoaError:
         message = (
@@ -187,10 +205,10 @@ class Group(Handle[_native.Group]):
         return older
 
     def _route(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
-        # Checking first whether the feature group is online would take as long as a small write.
         if is_direct(frame, options):
             try:
-                return self._write_input(frame, meter, options)
+                if self._was_online(self._open()):
+                    return self._write_input(frame, meter, options)
             except StoaError as error:
                 if not is_offline_refusal(error):
                     raise

@@ -24,9 +24,15 @@ const ENTRY_OVERHEAD_BYTES: usize = 2 << 10;
 pub struct ChangeScan {
     scanned_bytes: usize,
     found_bytes: usize,
+    skips_appended: bool,
 }
 
 impl ChangeScan {
+    /// A scan that leaves out the rows of offline-only feature groups.
+    pub fn of_stored_rows() -> Self {
+        Self { skips_appended: true, ..Self::default() }
+    }
+
     /// Whether the scan has reached one of its limits.
     pub fn is_exhausted(&self) -> bool {
         self.scanned_bytes >= SCANNED_BYTES_MAX || self.found_bytes >= CHANGES_BYTES_MAX
@@ -75,6 +81,9 @@ impl Replica {
             && id == group.id
         {
             return Err(PartitionChanges::Gone(index));
+        }
+        if scan.skips_appended && matches!(decoded, Command::Append { .. }) {
+            return Ok(None);
         }
         let writes = decoded.unpacked();
         let applied = writes.iter().enumerate().filter(|(position, _)| skipped >> position & 1 == 0);

@@ -149,6 +149,9 @@ impl Partition {
                 self.raise_time(*stamp_us);
                 match self.write_in_session(index, (*step, *content), Err(Some(batch.group())), WriteRule::ByValue) {
                     Outcome::Wrote(answer) if !answer.repeated => {
+                        if let Some(writer) = self.tables.get_mut(&batch.group()) {
+                            writer.note_appended(batch, self.time_us);
+                        }
                         Outcome::Wrote(WriteAnswer { applied: batch.rows() as u32, ..answer })
                     }
                     outcome => outcome,

@@ -9,13 +9,17 @@ use crate::table::Table;
 
 impl PartitionReader {
     /// Samples the event times that `probe` asks for. Each is capped at the partition time of the feature group's last
-    /// write or, if that is unknown, at `now_us`.
+    /// write or, if that is unknown, at `now_us`. Without rows, the newest time is that of the rows that were only logged.
     pub fn event_times(&self, probe: &GroupProbe, now_us: i64) -> GroupTimes {
         let mut found = GroupTimes::default();
         let published = self.shared.published().groups.get(&probe.group).copied();
-        let Some(published) = published.filter(|published| published.memory.rows > 0) else { return found };
-        found.has_rows = true;
+        let Some(published) = published else { return found };
         found.targets.resize_with(probe.targets.len(), TimeSample::default);
+        if published.memory.rows == 0 {
+            found.targets.iter_mut().for_each(|sample| sample.newest_us = published.latest.appended_us);
+            return found;
+        }
+        found.has_rows = true;
         let (latest, mut times) = (published.latest, Vec::new());
         let limit_us = latest.written_us.unwrap_or(now_us);
         let mut visit = |table: &Table, row: &RowBuffer, record: fn(&mut TimeSample, i64)| {

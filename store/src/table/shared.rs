@@ -96,6 +96,8 @@ impl SharedState {
 pub(crate) struct LatestWrites {
     pub written_us: Option<i64>,
     pub event_us: Option<i64>,
+    /// The newest event time among rows that were only logged, each capped at the time of its write.
+    pub appended_us: Option<i64>,
     /// The key hashes of recently written rows. A batch's first feature selects the element, so writers of different
     /// features usually do not overwrite each other's hash.
     pub hashes: [u64; 3],

@@ -21,6 +21,7 @@ use super::barrier::Barrier;
 use super::generation::check_schema;
 use super::late_events::Replayed;
 use super::scan::Suspects;
+use crate::records::is_flushed;
 use crate::{Agent, Client, PAUSE};
 
 /// The changes that are written together. It bounds the memory of a mirror that is catching up.
@@ -333,6 +334,10 @@ impl<'a, T: Transport> Stream<'a, T> {
         }
         let is_comparable = self.checkpoint.position.incarnation == end.incarnation;
         ensure!(is_comparable, "the source was restarted or recovered during the promotion");
+        // The source sends no rows of an offline-only feature group, so any entry may have been a change.
+        if self.is_offline && !Box::pin(is_flushed(end.group, &self.source)).await {
+            self.last_change.clone_from(&self.checkpoint.position);
+        }
         self.save_locally().await
     }
 }

@@ -4,6 +4,7 @@ use stoa_protocol::about::Subject;
 use stoa_protocol::extension::Extensions;
 use stoa_protocol::extension::options::OfflineOnly;
 use stoa_protocol::federation::FeatureSet;
+use stoa_protocol::source::{RecordFormat, SourceDefinition};
 use stoa_protocol::versions::LOGGING_VERSION;
 use stoa_protocol::{ErrorBody, FeatureGroup};
 
@@ -42,7 +43,7 @@ impl Catalog {
     /// Checks a user's change from `before`. A violation that a restore has caused does not block other changes.
     ///
     /// # Errors
-    /// If it leaves an offline-only feature group without history, or with a source before cluster version 24.
+    /// If it leaves an offline-only feature group without history, or with a source that it cannot have.
     pub fn check_offline_groups(&self, before: &Self, cluster_version: u32) -> Result<(), ErrorBody> {
         let is_new =
             |group: &&FeatureGroup| !before.is_offline(group) || before.check_offline(group, cluster_version).is_ok();
@@ -56,7 +57,15 @@ impl Catalog {
     }
 
     fn check_offline(&self, group: &FeatureGroup, cluster_version: u32) -> Result<(), ErrorBody> {
-        let problem = match self.sources_of(group.id).next().filter(|_| cluster_version < LOGGING_VERSION) {
+        // A worker orders change events by comparing them with the stored rows.
+        let is_unsupported = |source: &SourceDefinition| {
+            cluster_version < LOGGING_VERSION || (source.format == RecordFormat::Debezium && !group.has_aggregates())
+        };
+        let problem = match self.sources_of(group.id).find(|source| is_unsupported(&source.definition)) {
+            Some(source) if cluster_version >= LOGGING_VERSION => format!(
+                "cannot have the source {}: `format: debezium` needs online rows to order its changes",
+                source.definition.full_name()
+            ),
             Some(source) => {
                 format!("needs cluster version {LOGGING_VERSION} for the source {}", source.definition.full_name())
             }

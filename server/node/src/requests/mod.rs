@@ -245,6 +245,10 @@ impl Services {
         let kind = match kind {
             AnyKind::Base(kind) => kind,
             AnyKind::Added(kind) => {
+                if kind == AddedKind::FenceGeneration {
+                    // After the fence, this leader must not treat a feature group that is online again as offline-only.
+                    Box::pin(self.ctx.wait_version(header.map_version, timeout / 2)).await?;
+                }
                 return Ok(Box::pin(self.handle_added(from, kind, &body, timeout)).await?[..].into());
             }
         };

@@ -167,6 +167,10 @@ impl Writes {
             None => None,
         };
         let state = self.ctx.state();
+        if is_unstored && !state.catalog.is_offline(group) {
+            // Its refill may already have read the history.
+            return Err(ErrorBody::new(ErrorCode::NotReady, "the feature group has just gone online"));
+        }
         let divided = Filter::of(&state.erasures, group).and_then(|filter| filter.divide(&batch));
         let partial = if epoch.is_none() && !is_unstored { self.partial_write(&batch) } else { None };
         let mut command = write_command(stamp.us, request.step, batch, divided.as_ref(), &mut sent);

@@ -78,6 +78,16 @@ fn supplied_features(batch: &RowBatch, implicit: &ImplicitTimes) -> FeatureSet {
 pub(super) type Retired = Vec<(usize, ArenaRef)>;
 
 impl TableWriter {
+    /// Records the times of a batch whose rows are not stored.
+    pub fn note_appended(&mut self, batch: &RowBatch, time_us: i64) {
+        let upserts = (0..batch.rows()).filter(|row| batch.op(*row) == RowOp::Upsert);
+        let (newest_us, latest) = (upserts.map(|row| batch.event_time(row)).max(), &mut self.latest);
+        (latest.written_us, latest.event_us) = (Some(time_us), latest.event_us.max(newest_us));
+        latest.appended_us = latest.appended_us.max(newest_us.map(|us| us.min(time_us)));
+        // This has them published.
+        self.memory_changed = true;
+    }
+
     /// Whether the batch may need per-value event times, and the table has no column group for them yet.
     pub fn lacks_times(&self, batch: &RowBatch) -> bool {
         let is_partial = || !supplied_features(batch, &self.implicit_times).contains_all(&self.implicit_times.live);

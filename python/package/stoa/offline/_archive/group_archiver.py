@@ -174,7 +174,7 @@ class GroupArchiver(threading.Thread):
         if (is_due or is_flushing) and not run.is_retired:
             self._observed, self._observed_status = time.monotonic(), self.status
             try:
-                self._outages.observe(run.table.storage)
+                self._outages.observe(run.table)
                 if self._ttls:
                     self._ttls.observe(is_flushing=is_flushing)
             except Unavailable:

@@ -8,7 +8,7 @@ import pyarrow.compute as pc
 from .._tables.generations import Generations
 from .._tables.outages import outages_of
 from .._tables.schema import GroupSpec, decode_supplied, encode_supplied
-from .._tables.state import BLOCK_ROWS, State, Switch
+from .._tables.state import BLOCK_ROWS, Backfill, State, Switch
 from .._tables.switch import after_loss
 from .._tables.table import CommitConflict, Table
 from .switch_baseline import inherited_until
@@ -37,7 +37,7 @@ def merge(earlier: Table, later: Table, generations: Generations, now_us: int) -
         order=base.order + theirs.order,
         gaps=(*(replace(gap, repaired=True) for gap in base.gaps), *theirs.gaps),
         blocks=base.blocks + theirs.blocks,
-        backfills=(*base.backfills, *(replace(one, block=base.blocks + one.block) for one in theirs.backfills)),
+        backfills=(*base.backfills, *(_renumbered(one, base) for one in theirs.backfills)),
         inherited=(*base.inherited, *(replace(one, block=base.blocks + one.block) for one in theirs.inherited)),
         refills_us=base.refills_us + theirs.refills_us,
         rebuilds=(
@@ -51,7 +51,7 @@ def merge(earlier: Table, later: Table, generations: Generations, now_us: int) -
         merged=base.merged | {later.id: later.storage.uri.rpartition("/")[2]},
     )
     for outage in outages_of(later):
-        outage.save(earlier.storage)
+        outage.not_before(base.switches[-1].at_us).save(earlier.storage)
     earlier.commit(state, files, list(filter(earlier.state.is_staged, earlier.files)))
 
 
@@ -66,6 +66,10 @@ def _converted(rows: pa.Table, source: GroupSpec, target: GroupSpec, base: State
         "_order": pc.add(rows["_order"], offsets),
     }
     return pa.table({names.get(name, name): rows[name] for name in rows.column_names} | changed)
+
+
+def _renumbered(backfill: Backfill, base: State) -> Backfill:
+    return replace(backfill, block=base.blocks + backfill.block, order=backfill.order and base.order + backfill.order)
 
 
 def _shifted(switch: Switch, base: State) -> Switch:

@@ -33,6 +33,7 @@ from .._tables.schema import TIME, FeatureSpec, GroupSpec, decode_supplied
 from .._tables.segments import Period, Segments, Span, merge_adjacent
 from .._tables.storage import Storage
 from .._tables.table import Table
+from .._tables.unarchived import with_streamed_rows
 from .refill_events import EventOptions, EventRefill
 from .winners import Missing, Winners
 
@@ -85,7 +86,9 @@ def refill(
     if before is not None and not (location and group._open().has_aggregates()):
         raise InvalidInput("before= (--before) applies only to aggregates that are refilled from another table")
     with closing(Meter(progress)) as meter:
-        if location is None:
+        if location is None and unserved:
+            table = _with_offline_rows(group, meter, wait=wait)
+        elif location is None:
             table = current_tables(group._link, [group.name], wait=wait, meter=meter)[group.name]
         else:
             table = Table(Storage(location))
@@ -95,6 +98,13 @@ def refill(
         try:
             connection = group._link.for_project(group.name)
             native = group._reopen()
+            if location is None and unserved:
+                # It imports this module.
+                from .refill_staged import needs_staging, refill_staged
+
+                if needs_staging(group, table):
+                    sent = refill_staged(group, table, meter, force=force)
+                    return RefillReport(sum(file.rows for file in table.files), sent, 0, 0, {}, [])
             job = Refill(table, native, meter, Segments(table.state).recoverable())
             with _recording(group, table) as record:
                 options = EventOptions(before, force, wait)
@@ -118,6 +128,14 @@ def run_command(client: Client, job: dict[str, Any]) -> int:
     report = refill(group, location=job.get("from"), before=job.get("before"), force=force, wait=not job.get("no_wait"))
     print_text(json.dumps(asdict(report)) if job.get("json") else report)
     return 0
+
+
+def _with_offline_rows(group: Group, meter: Meter, *, wait: bool) -> Table:
+    """The table with every row that nodes have accepted without storing it."""
+    # From here on, every leader stores the rows that it accepts.
+    group._link.for_project(group.name).fence_generation(group.name, GroupSpec(group._open().definition()).id)
+    table = current_tables(group._link, [group.name], wait=wait, meter=meter)[group.name]
+    return table if wait else with_streamed_rows(group._link, table, meter)
 
 
 def _recording(group: Group, table: Table) -> AbstractContextManager[Record]:

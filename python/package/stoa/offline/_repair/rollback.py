@@ -35,6 +35,7 @@ from .._tables.segments import END_US, Segments, Span
 from .._tables.state import State, format_time
 from .._tables.switch import last_change_us, with_rollback
 from .._tables.table import Table
+from .._tables.unarchived import with_streamed_rows
 from .refill import REFILL_INPUT, Refill
 from .refill_events import replay
 
@@ -66,7 +67,13 @@ def _run(group: Group, job: Mapping[str, Any], meter: Meter) -> None:
         raise Forbidden(f"a rollback from the history of {group.name} needs the permissions for archiving it")
     is_offline = job["offline"]
     table = flushed_table(group, meter, wait=not is_offline)
+    if is_offline:
+        _check_no_sources(group)
+        table = with_streamed_rows(group._link, table, meter)
+        hide_erased(group._link, [table])
     to_us = _before_last_change(group, table.state, job) if job["to_us"] is None else job["to_us"]
+    if is_offline and job["to_us"] is None and not job["previous"]:
+        check_is_last(table, to_us, last_change_us(table.state), "its last load")
     _check(table, to_us)
     loads, has_sources = group.loads(), bool(group._open().sources())
     _check_same_group(table, loads, to_us)
@@ -86,7 +93,7 @@ def _run(group: Group, job: Mapping[str, Any], meter: Meter) -> None:
         if not job["yes"]:
             _confirm(group.name.partition("/")[2].partition("@")[0])
         if is_offline:
-            _record(group, table, to_us)
+            _record(group, table, to_us, meter)
         else:
             _switch(group, to_us, meter)
         outcome = f"Rolled back. To undo this, run `stoa rollback {group.name} --to previous`."
@@ -101,6 +108,14 @@ def flushed_table(group: Group, meter: Meter, *, wait: bool = True) -> Table:
         raise Unavailable(str(error).partition(", or pass wait=False")[0]) from None
     hide_erased(group._link, [table])
     return table
+
+
+def _check_no_sources(group: Group) -> None:
+    if sources := group._open().sources():
+        raise Conflict(
+            f"{group.name} is offline-only, so a rollback would also undo the records of the source {sources[0]}, "
+            "which would not read them again; to undo them too, drop its sources first"
+        )
 
 
 def _before_last_change(group: Group, state: State, job: Mapping[str, Any]) -> int:
@@ -274,8 +289,10 @@ def _confirm(name: str) -> None:
     raise InvalidInput("nothing was changed; to proceed, run the command again with --yes")
 
 
-def _record(group: Group, table: Table, to_us: int) -> None:
-    planned_us, now_us = last_change_us(table.state), group._open().now_us()
+def _record(group: Group, table: Table, to_us: int, meter: Meter) -> None:
+    planned_us = last_change_us(table.state)
+    # Rows that are archived after the switch would survive it.
+    table, now_us = with_streamed_rows(group._link, table, meter), group._open().now_us()
 
     def change(state: State) -> State:
         if last_change_us(state) != planned_us:

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from ... import _native
 from ..._link import Link
+from .generations import Generations
 from .segments import END_US, Period, Segments
 from .state import State
 from .storage import Storage
@@ -19,6 +20,8 @@ _DIRECTORY = "_outages"
 _PATH = re.compile(rf"{_DIRECTORY}/(\d+)-(\d+)")
 # A refill records its time before the nodes serve reads.
 _RESUMING_US_MAX = 60 * 10**6
+# The start of a table's first segment.
+_FIRST_US = 1
 
 
 class Outage(NamedTuple):
@@ -30,6 +33,10 @@ class Outage(NamedTuple):
     def end_us(self, state: State) -> int:
         """From the next switch or refill on, `Segments.as_served` knows what was served."""
         return min((at_us for at_us in _ends_us(state) if at_us > self.unserved_us), default=END_US)
+
+    def not_before(self, start_us: int) -> "Outage":
+        """Moves an outage that began with its table to the time at which that table continues another."""
+        return Outage(start_us, start_us) if self.unserved_us == _FIRST_US else self
 
     def save(self, storage: Storage) -> None:
         storage.write(f"{_DIRECTORY}/{self.served_us}-{self.unserved_us}", b"\n")
@@ -64,26 +71,44 @@ class OutageRecorder:
         self._link, self._name = link, group
         self._group: _native.Group | None = None
         self._served_us, self._is_recorded = 0, False
+        self._offline_segment: int | None = None
 
-    def observe(self, storage: Storage) -> None:
+    def observe(self, table: Table) -> None:
         """Call it often, and before answering a flush, which lets the cluster delete the rows."""
         connection = self._link.connection()
         self._group = self._group or connection.group(self._name)
         asked_us = connection.now_us()
         if not (unserved := _native.unserved(self._group)):
             self._served_us, self._is_recorded = asked_us, False
+        elif unserved[0] == "offline":
+            self._is_recorded = True
+            self._record_offline(table)
         elif not self._is_recorded:
-            self._is_recorded = unserved[0] == "offline" or self._record(storage, unserved[0], connection.now_us())
+            self._is_recorded = self._record(table.storage, unserved[0], connection.now_us())
+
+    def _record_offline(self, table: Table) -> None:
+        """Nothing else shows that a segment with only streamed rows was never served."""
+        state, segment = table.state, len(table.state.switches)
+        if segment == self._offline_segment or Generations(self._link.connection(), self._name).pending(state):
+            return
+        since_us = max(_ends_us(state), default=_FIRST_US)
+        if not (Segments(state).awaits_refill() or _has_outage(table.storage, since_us)):
+            Outage(since_us, since_us).save(table.storage)
+        self._offline_segment = segment
 
     def _record(self, storage: Storage, cause: str, now_us: int) -> bool:
         state = Table(storage).state
         if cause == "unfilled" and now_us - max(state.refills_us, default=0) < _RESUMING_US_MAX:
             return False
         since_us = max(_ends_us(state), default=0)
-        if not (Segments(state).awaits_refill() or any(one.unserved_us > since_us for one in _saved(storage))):
+        if not (Segments(state).awaits_refill() or _has_outage(storage, since_us)):
             # The archiver that committed last was observing too.
             Outage(max(self._served_us, state.complete_us or 0, since_us), now_us).save(storage)
         return True
+
+
+def _has_outage(storage: Storage, since_us: int) -> bool:
+    return any(one.unserved_us >= since_us for one in _saved(storage))
 
 
 def _saved(storage: Storage) -> list[Outage]:

@@ -111,6 +111,7 @@ class Segments:
         # By segment, the commit times and blocks of offline writes.
         self._loads: dict[int, list[tuple[int, int]]] = defaultdict(list)
         times = {one.block: one.at_us for one in state.backfills}
+        self._orders = {one.block: one.order for one in state.backfills if one.order}
         inherited = {one.block: one for one in state.inherited}
         self._inherited: list[Inherited] = []
         for block in sorted(times if blocks is None else blocks):
@@ -152,13 +153,15 @@ class Segments:
     def write_order(self, order: str = "_order") -> str:
         """SQL that ranks rows with the same event time and sequence. The column `order` breaks its ties.
 
-        Offline writes have a negative `_order`, but follow the online writes of earlier segments.
+        Offline writes have a negative `_order`, but follow the rows that were archived before them.
         """
         places, place = dict.fromkeys([*self._blocks, *(one.block for one in self._inherited)], 0), 0
+        places |= {block: 0 for _, block in self._loads[0]}
         for at, switch in enumerate(self._switches, 1):
             if switch.as_of_us == END_US or self.streamed(at - 1).first <= switch.order:
                 place = switch.order + 1
             places |= {block: place for _, block in self._loads[at]}
+        places |= {block: last + 1 for block, last in self._orders.items() if block in places}
         cases = []
         for place, run in groupby(sorted(places), places.__getitem__):
             if place:

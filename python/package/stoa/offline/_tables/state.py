@@ -10,7 +10,7 @@ from .files import DataFile
 from .schema import GroupSpec, portable
 from .state_position import decode_position, encode_position
 
-FORMAT = 4
+FORMAT = 5
 # A state that needs none of these is written in format 1, which earlier releases read.
 _FORMAT_2_FIELDS = ("switches", "columns", "switched_us", "anchor", "skip_before_us", "merged")
 # Likewise for format 2, which also lacks `Backfill.at_us` and the switches of loads.
@@ -68,6 +68,8 @@ class Backfill:
     """For a write to an offline-only feature group: when it was committed. Switches treat it as a streamed write."""
     repeats_us: int | None = None
     """The `at_us` of the write before it, if their rows differ only in having the time of each load."""
+    order: int | None = None
+    """For such a write, if its segment already had streamed rows: the highest `_order` at its commit."""
 
 
 @dataclass(frozen=True)
@@ -215,6 +217,11 @@ class State:
         is_rebuilt = self.rebuilds or any(one.cause == "rebuild" for one in self.switches)
         return bool(spec.event_id or is_rebuilt) or spec.has_lifetime or has_variants
 
+    @property
+    def has_streamed_rows(self) -> bool:
+        """Whether rows have been streamed since the last switch."""
+        return self.order > (self.switches[-1].order + BLOCK_ROWS if self.switches else 0)
+
     def rebuilt(self, cluster: str, generation: int) -> Rebuilt | None:
         return next(
             (one for one in self.rebuilds[::-1] if (one.cluster, one.group["id"]) == (cluster, generation)), None
@@ -238,6 +245,11 @@ class State:
         fields = {"format": 4 if self.needs_format_4 else 3, **vars(self), "group": portable(self.group)}
         if not self.rebuilds:
             del fields["rebuilds"]
+        if any(one.order for one in self.backfills):
+            return json.dumps(fields | {"format": 5}, default=vars).encode()
+        fields["backfills"] = [
+            {name: of for name, of in vars(one).items() if name != "order"} for one in self.backfills
+        ]
         has_loads = any(one.cause in LOAD_CAUSES for one in self.switches) or any(one.at_us for one in self.backfills)
         if self.needs_format_4 or has_loads or any(fields[name] for name in _FORMAT_3_FIELDS):
             return json.dumps(fields, default=vars).encode()

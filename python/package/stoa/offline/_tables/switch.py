@@ -65,7 +65,8 @@ def with_load(state: State, backfill: Backfill, now_us: int, *, replaces: bool =
     at_us = _next_time(state, now_us)
     if replaces:
         state = _entered(state, _new_switch(state, "replace", at_us), state.cluster, state.spec)
-    return replace(state, backfills=(*state.backfills, replace(backfill, at_us=at_us)))
+    backfill = replace(backfill, at_us=at_us, order=state.order if state.has_streamed_rows else None)
+    return replace(state, backfills=(*state.backfills, backfill))
 
 
 def with_rollback(state: State, to_us: int, now_us: int) -> State:
@@ -77,6 +78,11 @@ def with_rollback(state: State, to_us: int, now_us: int) -> State:
 def last_change_us(state: State) -> int:
     """The time of the last switch or offline write, or 0."""
     return max([0, *(one.at_us for one in state.switches[-1:]), *(one.at_us or 0 for one in state.backfills)])
+
+
+def has_later_rows(state: State) -> bool:
+    """Whether rows have been streamed since the last switch or offline write."""
+    return state.has_streamed_rows and all(one.order != state.order for one in state.backfills)
 
 
 def _after_restore(table: Table, state: State, spec: GroupSpec, generations: Generations) -> State:

@@ -24,13 +24,14 @@ from ..._write import WriteOptions, arguments_of, is_direct
 from ...errors import BadRows, Conflict, InvalidInput, Unavailable
 from .._queries.live_rows import count_live
 from .._tables.files import DataFile
-from .._tables.locate import current_tables
+from .._tables.locate import current_tables, is_archiving, statuses_of
 from .._tables.pins import files_of_span, overlaps
 from .._tables.row_hash import MODULUS, hash_rows
 from .._tables.segments import END_US, START_US, Segments, span_of_block
 from .._tables.state import Backfill, State
-from .._tables.switch import last_change_us, with_load
+from .._tables.switch import has_later_rows, last_change_us, with_load
 from .._tables.table import Table
+from .._tables.unarchived import has_unarchived_rows, with_streamed_rows
 from .backfill import (
     Attempt,
     BackfillPart,
@@ -53,6 +54,9 @@ _ROWS_LEFT_OUT, _NOTHING_READABLE = 3, 4
 _TIES_NOTE = (
     "Kafka records and other rows with a sequence win over these if they have the same key and event time; to correct "
     "such rows, use a later event time or replace all rows"
+)
+_UNARCHIVED_NOTE = (
+    "earlier rows from other writers are not archived yet, and win over these if they have the same key and event time"
 )
 _SKIPPED_KEYS_NOTE = "keys that had only invalid rows were removed; `stoa rollback` undoes the replacement"
 _OVERWRITTEN_NOTE = (
@@ -123,7 +127,8 @@ class _OfflineGroup(Target):
 
     def __init__(self, group: Group, options: WriteOptions, meter: Meter) -> None:
         self.max_shrink: float = arguments_of(options).get("max_shrink", _MAX_SHRINK)
-        _await_switches(group, meter)
+        table = _await_switches(group, meter)
+        self.has_unarchived_rows = _await_streamed_rows(group, table, options, meter)
         super().__init__(group._link, group.name, group._opener)
         self.mode = "replace" if options.get("replace") else "changes" if options.get("changes") else "merge"
         self.meter, self.is_new, self.is_overwritten, self.reads_files = meter, False, False, False
@@ -161,6 +166,7 @@ class _OfflineGroup(Target):
                 f"`stoa history refill {self.name}`"
             )
         notes = [f"{self.name} is offline-only, so its rows are in its history and are not served", *done.notes]
+        notes += [_UNARCHIVED_NOTE] * self.has_unarchived_rows
         notes += [_OVERWRITTEN_NOTE] * (done.backfilled_before and self.is_overwritten)
         return WriteReport(
             rows_read=done.rows_read,
@@ -187,6 +193,7 @@ class _Load(Attempt):
         super().__init__(target, native, table, options)
         self._target, self._applied_checks = target, native.checks_fingerprint()
         self._is_named, self._began_after_us = bool(options.get("name")), last_change_us(table.state)
+        self._began_after_order = table.state.order
         self._repeats_us: int | None = None
         self._has_named_rows = False
         if target.is_new:
@@ -228,6 +235,7 @@ class _Load(Attempt):
             return True
         last_us = last_change_us(state)
         has_same_effect = not self._replaces or any(switch.at_us == last_us for switch in state.switches[-1:])
+        has_same_effect &= not has_later_rows(state)
         return has_same_effect and any((one.at_us, one.rows) == (last_us, rows) for one in same)
 
     def _recognize_retry(self, total: BackfillPart) -> None:
@@ -264,7 +272,7 @@ class _Load(Attempt):
         rows_hash = partial(self._hash, ignored=["_event_time"] * self._target.has_load_time)
         # A dry run has no files to compare.
         self._has_named_rows = self._dry_run or rows_hash(stored, last.block) == rows_hash(total.files, self._block)
-        self._target.is_overwritten = last.at_us != last_change_us(state)
+        self._target.is_overwritten = last.at_us != last_change_us(state) or has_later_rows(state)
         if self.is_repeat(state, self.name, total.rows_added):
             raise CompletedBefore
 
@@ -276,7 +284,7 @@ class _Load(Attempt):
         return total % MODULUS
 
     def _publish(self, state: State, done: Backfill) -> State:
-        if self._replaces and last_change_us(state) != self._began_after_us:
+        if self._replaces and (last_change_us(state), state.order) != (self._began_after_us, self._began_after_order):
             raise Conflict(f"{self.spec.name} was written meanwhile, so nothing was replaced; run the load again")
         if self._replaces and self._target._reopen().checks_fingerprint() not in (0, self._applied_checks):
             raise Conflict(f"the checks of {self.spec.name} have changed, so nothing was replaced; run the load again")
@@ -307,8 +315,8 @@ def _newest_ms(files: Iterable[DataFile]) -> int:
     return max((-(-file.bounds["_event_time"][1] // 1000) for file in files if "_event_time" in file.bounds), default=0)
 
 
-def _await_switches(group: Group, meter: Meter) -> None:
-    """The switch that deletes the online rows would interrupt a write. Otherwise, a write needs no archiver."""
+def _await_switches(group: Group, meter: Meter) -> Table:
+    """The switch that deletes the online rows would interrupt a write."""
     deadline, open_table = None, partial(current_tables, group._link, [group.name], meter=meter)
     while (found := _native.unserved(group._reopen())) and found[0] == "emptying":
         if deadline is None:
@@ -318,9 +326,24 @@ def _await_switches(group: Group, meter: Meter) -> None:
             raise Unavailable(f"the online rows of {group.name} have not been deleted yet; see `stoa status`")
         time.sleep(0.1)
     try:
-        open_table(wait=False)
+        return open_table(wait=False)[group.name]
     except Unavailable:
-        open_table(wait=True)
+        return open_table(wait=True)[group.name]
+
+
+def _await_streamed_rows(group: Group, table: Table, options: WriteOptions, meter: Meter) -> bool:
+    """Orders a write after the rows that nodes have accepted. Returns whether some of them will follow it instead.
+
+    Only a replacement must wait for an archiver that has stopped, because those rows would survive it.
+    """
+    status = statuses_of(group._link, [group.name])[group.name]
+    if not status["may_archive"]:
+        # The write will be refused.
+        return False
+    if options.get("replace") or (status["archiver"] and is_archiving(status)):
+        with_streamed_rows(group._link, table, meter)
+        return False
+    return has_unarchived_rows(group._link, table)
 
 
 def _add_batches(target: _OfflineGroup, batches: list[bytes], attempt: Attempt) -> BackfillPart:

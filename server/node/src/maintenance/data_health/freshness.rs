@@ -38,7 +38,7 @@ impl DataHealthMonitor {
         mut responsive: BTreeSet<NodeId>,
         findings: &mut Findings,
     ) {
-        let (catalog, mut online) = (&state.catalog, Vec::new());
+        let (catalog, mut sampled) = (&state.catalog, Vec::new());
         let with_sources = BTreeSet::from_iter(catalog.sources().map(|source| source.group));
         for (at, &group) in groups.iter().enumerate() {
             yield_periodically(at).await;
@@ -48,28 +48,37 @@ impl DataHealthMonitor {
                 catalog.wants_mirror(group)
                     && catalog.federation().is_some_and(|of| !catalog.features_at(&of.name, group).is_empty())
             };
-            if !is_primary && (catalog.is_offline(group) || !is_mirrored()) {
+            // A log is empty or idle whenever its view's callers are.
+            if group.is_log() || (!is_primary && (catalog.is_offline(group) || !is_mirrored())) {
                 continue;
             }
             let targets = targets(catalog, group, with_sources.contains(&group.id));
             if catalog.is_offline(group) {
-                evaluate_offline(state, group, targets, findings);
+                sampled.push((group, targets));
             } else if state.is_restoring(group.id) || catalog.check_readable(group.id, &[]).is_err() {
                 add_unknown(group, &targets, "Its rows are still being restored or copied.", findings);
             } else {
-                online.push((group, targets));
+                sampled.push((group, targets));
             }
         }
         for set in &state.map.sets {
-            let in_set = Vec::from_iter(online.iter().filter(|(group, _)| group.set == set.id));
+            let in_set = Vec::from_iter(sampled.iter().filter(|(group, _)| group.set == set.id));
             for page in in_set.chunks(PAGE_GROUPS) {
-                let probes = Vec::from_iter(page.iter().map(|(of, targets)| probe(of, targets, set.partitions.len())));
+                let probes = Vec::from_iter(page.iter().map(|(of, targets)| match catalog.is_offline(of) {
+                    true => GroupProbe::new(of.id, 0, vec![(None, 0)]),
+                    false => probe(of, targets, set.partitions.len()),
+                }));
                 let found = self.sample_set(set, &probes, &mut responsive).await;
                 for (at, (group, targets)) in page.iter().enumerate() {
                     let Some(times) = found.as_ref().map(|found| &found[at]) else {
                         add_unknown(group, targets, "Some of its partitions have no available replica.", findings);
                         continue;
                     };
+                    if catalog.is_offline(group) {
+                        let streamed_us = times.targets.first().and_then(|sample| sample.newest_us);
+                        evaluate_offline(state, group, (targets.clone(), streamed_us), findings);
+                        continue;
+                    }
                     findings.add_evaluated(kind::EMPTY, Some(subject_of(group)), None);
                     if !times.has_rows || state.unserved(group).is_some() {
                         findings.problems.extend(empty(state, group));
@@ -184,15 +193,22 @@ fn evaluate_target(mut target: Freshness, as_of_us: Option<i64>, basis: &str, re
     findings.freshness.push(target);
 }
 
-/// Nodes have no rows of an offline-only feature group, so its load records stand in for them.
-fn evaluate_offline(state: &ClusterMetadata, group: &FeatureGroup, targets: Vec<Target>, findings: &mut Findings) {
+/// Nodes have no rows of an offline-only feature group, so its load records stand in for them, together with
+/// `streamed_us`, the newest event time of the rows that the nodes have accepted since they started.
+fn evaluate_offline(
+    state: &ClusterMetadata,
+    group: &FeatureGroup,
+    (targets, streamed_us): (Vec<Target>, Option<i64>),
+    findings: &mut Findings,
+) {
     let rows = |load: &Load| load.counts.written.max(load.counts.history_only) as f64;
     let mut loads = state.loads.list(group, &state.catalog, findings.now_us).loads;
     let is_repeat = |load: &Load| load.outcome == LoadOutcome::Skipped || detail(load, REPEATS_ROWS).is_some();
     let repeats = Vec::from_iter(loads.iter().filter(|load| is_repeat(load)).map(|load| load.updated_us));
     loads.retain(|load| load.outcome == LoadOutcome::Finished && rows(load) > 0.0 && !is_repeat(load));
     let history = state.catalog.history(group.id).map(|history| state.records.status(history, findings.now_us));
-    let is_new = history.is_none_or(|history| history.from_creation && history.report.rows == 0);
+    let is_new =
+        streamed_us.is_none() && history.is_none_or(|history| history.from_creation && history.report.rows == 0);
     findings.add_evaluated(kind::EMPTY, Some(subject_of(group)), None);
     if loads.is_empty() && is_new {
         findings.problems.extend(empty(state, group));
@@ -207,8 +223,8 @@ fn evaluate_offline(state: &ClusterMetadata, group: &FeatureGroup, targets: Vec<
             findings
                 .unknown
                 .push(Problem::new(kind::STALE, "", Some(subject_of(group)), cause).with_label("feature", feature));
-        } else if loads.is_empty() && !is_new && !is_long_unchanged {
-            let cause = "It is offline-only, and this cluster has no record of a finished load.";
+        } else if loads.is_empty() && !is_new && !is_long_unchanged && streamed_us.is_none() {
+            let cause = "It is offline-only, and this cluster has no record of a finished load or a write.";
             findings.add_unknown(kind::STALE, Some(subject_of(group)), cause.into());
         } else {
             let large = loads.iter().filter(|load| rows(load) >= largest * target.share);
@@ -218,7 +234,8 @@ fn evaluate_offline(state: &ClusterMetadata, group: &FeatureGroup, targets: Vec<
                 true => REMEDY_UNCHANGED,
                 false => remedy(&target, newest_us, findings),
             };
-            evaluate_target(target, as_of_us, "No load of the usual size has added", remedy, findings);
+            let basis = if streamed_us > as_of_us { "No row has" } else { "No load of the usual size has added" };
+            evaluate_target(target, as_of_us.max(streamed_us), basis, remedy, findings);
         }
     }
 }

@@ -19,6 +19,7 @@ use stoa_protocol::codec::{Wire, check_name};
 use stoa_protocol::federation::mirror_consumer;
 use stoa_protocol::history::HISTORY_CONSUMER;
 use stoa_protocol::message::MemoryUsageAnswer;
+use stoa_protocol::offline::Unserved;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, LogIndex, PartitionId};
 use stoa_raft::metadata::consumers::Register;
 use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
@@ -211,6 +212,11 @@ impl ChangeStreams {
     }
 
     fn retention_for(&self, state: &ClusterMetadata, marks: &LogMarks, consumer: &Consumer) -> Retention {
+        // A mirror gets no rows of an offline-only feature group.
+        let unserved = state.catalog.group(consumer.group).and_then(|known| state.unserved(&known.group));
+        if unserved == Some(Unserved::Offline) && consumer.name.starts_with(&mirror_consumer("")) {
+            return Retention::new();
+        }
         let (newest, log_bytes) = self.consumers.at_start;
         let has_acknowledged = lock(&self.consumers.acknowledged).contains_key(&consumer.id);
         let forgotten = if !has_acknowledged && Some(consumer.id) <= newest { log_bytes } else { 0 };

@@ -94,18 +94,19 @@ impl ChangeStreams {
             let (old, current) = discarded(&state, (&caller, &who)).filter(|(old, _)| old.id == request.group).unzip();
             let group = &*group_to_stream(&state, (&caller, &who), current.unwrap_or(request.group))?;
             let logged = old.as_ref().unwrap_or(group);
-            if matches!(who, Principal::Cluster(_)) {
+            let is_mirror = matches!(who, Principal::Cluster(_));
+            if is_mirror {
                 self.access.audit_bulk(&who, "mirror", &group.project).await?;
             }
             check_partitions(&state, group, &request)?;
             let project = state.catalog.project_to_charge(&who, caller.behalf().0, &group.project);
             self.access.gate.check_stream_quota(&state.catalog, &who, project)?;
-            let mut scan = ChangeScan::default();
+            let mut scan = if is_mirror { ChangeScan::of_stored_rows() } else { ChangeScan::default() };
             let places = request.after.iter().zip(&start);
             let partitions = places.map(|(at, (_, start))| self.changes_of(&state, logged, *at, *start, &mut scan));
             let (mut response, cost) =
                 self.ctx.background().measure(|| ChangesAnswer { partitions: partitions.collect() });
-            if response.partitions.iter().any(|of| matches!(of, PartitionChanges::Gone(_))) {
+            if !is_mirror && response.partitions.iter().any(|of| matches!(of, PartitionChanges::Gone(_))) {
                 let unreadable = |error| ErrorBody::new(ErrorCode::NotReady, format!("cannot read the spool: {error}"));
                 Box::pin(self.fill_gaps(logged, &request, &mut response)).await.map_err(unreadable)?;
             }

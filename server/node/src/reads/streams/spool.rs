@@ -108,17 +108,13 @@ impl Spool {
     }
 
     pub async fn write(&self, segment: &Segment, range: &LogRange) -> io::Result<()> {
-        let mut file = MAGIC.to_vec();
-        range.put(&mut file);
-        crc32fast::hash(&file).put(&mut file);
-        write_atomic(&self.disk, &segment.name(), file).await
+        write_atomic(&self.disk, &segment.name(), encode(range)).await
     }
 
     /// Returns `None` if the file is gone. A corrupt one is removed, so that the archiver tries another replica.
     pub async fn read(&self, segment: &Segment) -> io::Result<Option<LogRange>> {
         let file = read_if_exists(&self.disk, &segment.name(), FILE_BYTES_MAX).await?;
-        let range =
-            file.as_deref().and_then(|file| LogRange::from_bytes(verify_checksum(file)?.strip_prefix(MAGIC)?).ok());
+        let range = file.as_deref().and_then(decode);
         if range.is_none() {
             if file.is_some() {
                 tracing::warn!(file = segment.name(), "a file of unarchived rows is corrupt; other replicas have them");
@@ -137,5 +133,34 @@ impl Spool {
     /// Makes the removals so far durable.
     pub async fn sync(&self) -> io::Result<()> {
         self.disk.sync_dir(Path::new("")).await
+    }
+}
+
+fn encode(range: &LogRange) -> Vec<u8> {
+    let mut file = MAGIC.to_vec();
+    range.put(&mut file);
+    crc32fast::hash(&file).put(&mut file);
+    file
+}
+
+fn decode(file: &[u8]) -> Option<LogRange> {
+    LogRange::from_bytes(verify_checksum(file)?.strip_prefix(MAGIC)?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_format_is_read() {
+        let mut file = include_bytes!("../../../../../tests/fixtures/spool-1.bin").to_vec();
+        let range = decode(&file).unwrap();
+        let batches = Vec::from_iter(range.batches.iter().map(|batch| (batch.index, batch.rows.rows())));
+        assert_eq!((range.through, batches), (LogIndex(8), vec![(LogIndex(3), 1)]));
+        file[20] ^= 1;
+        assert!(decode(&file).is_none());
+
+        let name = "spool-2684548-3-0-1-8-176";
+        assert_eq!(Segment::parse(name).unwrap().name(), name);
     }
 }

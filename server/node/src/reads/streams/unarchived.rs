@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use stoa_protocol::change_stream::{ChangesAnswer, ChangesRequest, Consumer, LogRange, PartitionChanges};
+use stoa_protocol::change_stream::{
+    ChangesAnswer, ChangesRequest, Consumer, LogRange, PartitionChanges, RETAINED_BYTES_MAX,
+};
 use stoa_protocol::{FeatureGroup, LogIndex, PartitionId};
 use stoa_raft::ChangeScan;
 use stoa_raft::metadata::ClusterMetadata;
@@ -33,6 +35,11 @@ impl ChangeStreams {
             let (_writing, marks) = (self.spool.writing.lock().await, state.log_marks());
             self.spool.open().await?;
             for (consumer, group) in offline_archivers(&state) {
+                // No budget limits the writes of a feature group that is online again.
+                let files = self.spool.all().into_iter().filter(|segment| segment.stream.group == group.id);
+                if !state.catalog.is_offline(group) && files.map(|of| of.bytes).sum::<u64>() > RETAINED_BYTES_MAX {
+                    continue;
+                }
                 for (partition, (hosted, after)) in self.unacknowledged(&state, &marks, consumer) {
                     let stream = stream_of(&state, group, partition);
                     let after = self.spool.after(stream, after).last().map_or(after, |last| last.through);
