@@ -9,7 +9,7 @@ use crate::table::Table;
 
 impl PartitionReader {
     /// Samples the event times that `probe` asks for. Each is capped at the partition time of the feature group's last
-    /// write or, if that is unknown, at `now_us`. Without rows, the newest time is that of the rows that were only logged.
+    /// write or, if that is unknown, at `now_us`. Without rows, it returns the newest time of appended ones.
     pub fn event_times(&self, probe: &GroupProbe, now_us: i64) -> GroupTimes {
         let mut found = GroupTimes::default();
         let published = self.shared.published().groups.get(&probe.group).copied();

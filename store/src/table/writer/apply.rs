@@ -84,7 +84,7 @@ impl TableWriter {
         let (newest_us, latest) = (upserts.map(|row| batch.event_time(row)).max(), &mut self.latest);
         (latest.written_us, latest.event_us) = (Some(time_us), latest.event_us.max(newest_us));
         latest.appended_us = latest.appended_us.max(newest_us.map(|us| us.min(time_us)));
-        // This has them published.
+        // Only tables with this flag are published again.
         self.memory_changed = true;
     }
 

@@ -53,9 +53,9 @@ impl DataHealthMonitor {
                 continue;
             }
             let targets = targets(catalog, group, with_sources.contains(&group.id));
-            if catalog.is_offline(group) {
-                sampled.push((group, targets));
-            } else if state.is_restoring(group.id) || catalog.check_readable(group.id, &[]).is_err() {
+            if !catalog.is_offline(group)
+                && (state.is_restoring(group.id) || catalog.check_readable(group.id, &[]).is_err())
+            {
                 add_unknown(group, &targets, "Its rows are still being restored or copied.", findings);
             } else {
                 sampled.push((group, targets));
