@@ -34,6 +34,8 @@ pub struct GroupDefinition {
     event_id_limit: Option<u16>,
     /// `None` also for lifetime.
     event_id_horizon_us: Option<i64>,
+    /// For a log: each name and alias of a feature that can hold keys, with the feature's position.
+    logged_columns: Vec<(String, u16)>,
 }
 
 #[derive(IntoPyObject)]
@@ -108,6 +110,7 @@ impl GroupDefinition {
             event_id_limit: group.event_id().map(|id| id.limit),
             event_id_horizon_us: group.event_id().map(|id| id.horizon_us).filter(|us| *us != LIFETIME),
             event_id: group.event_id().map(|id| id.columns).unwrap_or_default(),
+            logged_columns: group.logged_columns().map(|(column, at)| (column.name, at)).collect(),
         }
     }
 }

@@ -83,7 +83,7 @@ mod _native {
     #[pymodule_export]
     use crate::lost_erasures::RecordedErasures;
     #[pymodule_export]
-    use crate::sweep::{PendingKeys, Sweep};
+    use crate::sweep::{PendingKeys, Sweep, held_keys};
 
     #[pymodule_export]
     use crate::profile::{category_hashes, online_rows};

@@ -27,7 +27,7 @@ impl RecordedErasures {
     fn reapply(&self, py: Python<'_>, connection: &Connection, group: &str, option: &str) -> PyResult<Option<String>> {
         let (client, engine) = (&*connection.client, &connection.engine);
         let group = engine.wait(py, client.group(group))?.map_err(of_write)?.definition().clone();
-        let lost = engine.wait(py, self.0.lost(client, |list| list.hasher(&group).is_some()))?.map_err(of_backup)?;
+        let lost = engine.wait(py, self.0.lost(client, |list| list.scope.covers(&group)))?.map_err(of_backup)?;
         engine.wait(py, lost.reapply_before_copy(client, option))?.map_err(of_backup)
     }
 }

@@ -1,5 +1,6 @@
 //! The pending erasures of history tables, for `stoa/offline/_erasure/sweep.py`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,8 @@ use pyo3::pybacked::PyBackedBytes;
 use stoa_client::Client;
 use stoa_env::RealTransport;
 use stoa_protocol::about::FullName;
+use stoa_protocol::catalog::Definition;
+use stoa_protocol::erasure::ErasureScope;
 use stoa_protocol::erasure_status::{ErasureUpdate, HistoryWork, TableUpdate};
 use stoa_protocol::erasure_work::TableQuery;
 use stoa_protocol::{Entity, KeyColumn, KeyType, KeyValue};
@@ -15,8 +18,11 @@ use stoa_protocol::{Entity, KeyColumn, KeyType, KeyValue};
 use crate::connection::Connection;
 use crate::engine::{Engine, ProcessLocal};
 use crate::error::{invalid, of_admin, of_chain};
+use crate::group::Group;
 
 const MEMBER_LIMIT: Duration = Duration::from_secs(5);
+/// The most columns of a log that are sure to fit in an [`ErasureUpdate`].
+const FOUND_COLUMNS_MAX: usize = 128;
 
 /// The work of one cluster.
 #[pyclass]
@@ -105,6 +111,12 @@ impl Sweep {
         Ok(self.lists(py)?.keys(&table).map_err(of_chain)?.into_iter().map(PendingKeys).collect())
     }
 
+    /// All listed keys that a feature group can have, whether pending or not.
+    fn listed_keys(&self, py: Python<'_>, group: &Group) -> PyResult<Vec<PendingKeys>> {
+        let listed = stoa_erasure::PendingKeys::listed(&*self.client, group.group.definition());
+        Ok(self.engine.wait(py, listed)?.map_err(of_admin)?.into_iter().map(PendingKeys).collect())
+    }
+
     fn record(&mut self, py: Python<'_>, files: Vec<(String, PyBackedBytes)>) -> PyResult<Vec<(String, Vec<u8>)>> {
         let files = files.into_iter().map(|(path, content)| (path, content.to_vec())).collect();
         let engine = Arc::clone(&self.engine);
@@ -119,9 +131,18 @@ impl Sweep {
         entity: String,
         keys: Vec<(String, String)>,
     ) -> PyResult<()> {
-        let keys = keys.into_iter().map(|(name, ty)| KeyType::parse(&ty).map(|ty| KeyColumn { name, ty }));
-        let keys = keys.collect::<Result<_, _>>().map_err(invalid)?;
-        let entity = Entity { name: entity, keys, partition_by: 1, description: String::new() };
+        let mut entity = entity_of(entity, keys)?;
+        if entity.keys.len() > FOUND_COLUMNS_MAX {
+            // Of a wide log, report the columns that have an alias or the name of an entity's key.
+            let definitions = self.engine.wait(py, self.client.definitions(&[]))?.map_err(of_admin)?;
+            let keys =
+                definitions.iter().flat_map(|of| if let Definition::Entity(of) = of { &of.keys[..] } else { &[] });
+            let names = BTreeSet::from_iter(keys.map(|key| &key.name));
+            let mut has_alias = entity.keys.clone().into_iter().skip(1).map(|next| next.name.contains('.'));
+            entity
+                .keys
+                .retain(|of| has_alias.next() == Some(true) || of.name.contains('.') || names.contains(&of.name));
+        }
         self.report(py, location, TableUpdate::Found(Arc::new((project, entity))))
     }
 
@@ -157,6 +178,27 @@ impl Sweep {
     }
 }
 
+/// The keys of a scope in the erasable columns of a table: for each, its entity and the positions of its columns.
+#[pyfunction]
+pub fn held_keys(
+    entity: String,
+    columns: Vec<(String, String)>,
+    scope: Vec<(String, String)>,
+    excluded: Vec<String>,
+) -> PyResult<Vec<(String, Vec<usize>)>> {
+    let scope = ErasureScope { columns: key_columns(scope)?, excluded };
+    Ok(scope.held_keys(&entity_of(entity, columns)?).into_iter().map(|key| (key.entity, key.positions)).collect())
+}
+
+fn entity_of(name: String, keys: Vec<(String, String)>) -> PyResult<Entity> {
+    Ok(Entity { name, keys: key_columns(keys)?, partition_by: 1, description: String::new() })
+}
+
+fn key_columns(columns: Vec<(String, String)>) -> PyResult<Vec<KeyColumn>> {
+    let columns = columns.into_iter().map(|(name, ty)| KeyType::parse(&ty).map(|ty| KeyColumn { name, ty }));
+    columns.collect::<Result<_, _>>().map_err(invalid)
+}
+
 #[pyclass(frozen)]
 pub struct PendingKeys(stoa_erasure::PendingKeys);
 
@@ -164,6 +206,10 @@ pub struct PendingKeys(stoa_erasure::PendingKeys);
 impl PendingKeys {
     fn columns(&self) -> Vec<(String, String)> {
         self.0.columns().iter().map(|column| (column.name.clone(), column.ty.to_string())).collect()
+    }
+
+    fn excluded(&self) -> Vec<String> {
+        self.0.excluded().to_vec()
     }
 
     /// Takes a list for each column, with dates and times as integers. Returns the position, cutoff and erasure time of

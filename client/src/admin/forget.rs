@@ -64,7 +64,7 @@ pub struct ErasedGroup {
     pub rows: u64,
     /// The partitions that can have held the keys, and now have no rows of them.
     pub partitions: BTreeSet<PartitionId>,
-    /// The feature group's late horizon, for which tombstones hold the keys.
+    /// The feature group's late horizon, for which tombstones hold the keys. It is 0 for a log, which has none.
     pub late_horizon_us: i64,
     /// Why rows may remain.
     pub error: Option<WriteError>,
@@ -269,7 +269,7 @@ impl<T: Transport> Purge<'_, T> {
     async fn try_group(&self, name: &str, kind: Kind, erased: &mut ErasedGroup) -> Result<(), WriteError> {
         let (shared, opened, mut retry_until) = (&self.client.inner.shared, self.client.group(name).await?, None);
         let group = opened.definition();
-        erased.late_horizon_us = group.late_horizon_us;
+        erased.late_horizon_us = if group.is_log() { 0 } else { group.late_horizon_us };
         loop {
             // After a split or merge, the map has new partitions in place of those that failed.
             let map = self.client.map();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use stoa_env::Transport;
-use stoa_protocol::erasure::{ERASURE_SEQUENCE, Erasure, KeyHash, KeyHasher, ListsAnswer, Salt};
+use stoa_protocol::erasure::{ERASURE_SEQUENCE, Erasure, KeyHash, ListsAnswer, RowHasher, Salt};
 use stoa_protocol::message::{Empty, Kind};
 use stoa_protocol::{FeatureGroup, MapVersion, RowBatch, RowOp};
 
@@ -15,7 +15,7 @@ use crate::{AdminError, Client};
 pub struct ErasureFilter {
     group: FeatureGroup,
     version: MapVersion,
-    lists: Vec<(Salt, KeyHasher, Arc<Records>)>,
+    lists: Vec<(Salt, RowHasher, Arc<Records>)>,
 }
 
 impl ErasureFilter {
@@ -33,16 +33,29 @@ impl ErasureFilter {
         Ok(())
     }
 
-    /// Whether an erasure discards an event with this key and event time.
-    pub fn blocks(&self, key: &[u8], event_time_us: i64) -> bool {
-        self.erasures_of(key).any(|erasure| event_time_us <= erasure.cutoff_us(self.group.event_time.is_some()))
+    /// Adopts a newer definition of a log, whose new columns can hold keys.
+    pub(crate) async fn redefine<T: Transport>(
+        &mut self,
+        client: &Client<T>,
+        group: &FeatureGroup,
+    ) -> Result<(), AdminError> {
+        if group.is_log() && group.schema_version > self.group.schema_version {
+            *self = client.erasure_filter(group).await?;
+        }
+        Ok(())
     }
 
-    fn erasures_of(&self, key: &[u8]) -> impl Iterator<Item = Erasure> {
+    /// Whether an erasure discards an event with this key and event time.
+    pub fn blocks(&self, key: &[u8], event_time_us: i64) -> bool {
+        let mut erasures = self.erasures_of(|hasher| hasher.hash_key(key));
+        erasures.any(|erasure| event_time_us <= erasure.cutoff_us(self.group.event_time.is_some()))
+    }
+
+    fn erasures_of(&self, hash: impl Fn(&RowHasher) -> Option<KeyHash>) -> impl Iterator<Item = Erasure> {
         self.lists.iter().filter_map(move |(salt, hasher, of)| {
             let entries = |hashes| of.erased.range::<KeyHash, _>(hashes).map(|(_, entry)| *entry);
-            let erasure = *of.erased.get(&hasher.hash(key))?;
-            (!salt.is_excluded(&self.group.entity.name, erasure, entries)).then_some(erasure)
+            let erasure = *of.erased.get(&hash(hasher)?)?;
+            (!salt.is_excluded(hasher.entity(), erasure, entries)).then_some(erasure)
         })
     }
 
@@ -53,7 +66,7 @@ impl ErasureFilter {
             return Some(batch);
         }
         let is_erased = |row: usize| {
-            self.erasures_of(batch.key(row)).any(|erasure| {
+            self.erasures_of(|hasher| hasher.hash_row(&batch, row)).any(|erasure| {
                 batch.event_time(row) <= erasure.cutoff_us(self.group.event_time.is_some())
                     || arrival_us.is_some_and(|us| us <= erasure.erased_us)
                     || (batch.op(row), batch.sequence(row)) == (RowOp::Delete, ERASURE_SEQUENCE)
@@ -76,7 +89,7 @@ impl<T: Transport> Client<T> {
     async fn filter_of(&self, group: &FeatureGroup, answer: ListsAnswer) -> Result<ErasureFilter, AdminError> {
         let mut lists = Vec::new();
         for list in &answer.lists {
-            if let Some(hasher) = list.id.hasher(group) {
+            for hasher in list.id.row_hashers(group) {
                 lists.push((list.id.salt, hasher, self.download(list, answer.version).await?));
             }
         }

@@ -293,6 +293,7 @@ impl<T: Transport> HistoryReader<T> {
 
     async fn convert_received(&mut self) -> Result<(), HistoryError> {
         if !self.received.is_empty() {
+            self.erasures.redefine(&self.client, &self.definition).await.map_err(ChangesError::from)?;
             self.erasures.refresh(&self.client).await.map_err(ChangesError::from)?;
         }
         for (batch, arrival_us) in self.received.drain(..) {

@@ -107,12 +107,12 @@ impl<T: Transport> Erasure<T> {
         }
         for name in &plan.groups {
             let group = client.group(name).await?;
-            let entity = &group.definition().entity;
-            if entity.keys.len() == plan.scope.columns.len() && !request.includes(&entity.name) {
+            let held = plan.scope.held_keys(&group.definition().erasable_columns());
+            if let Some(key) = held.iter().find(|key| key.is_whole && !request.includes(&key.entity)) {
                 return Err(ErasureError::Invalid(format!(
                     "entity {0} has the same key columns as {1}; pass --include {0} if it identifies the same people, \
                      or --exclude {0} if not",
-                    entity.name, request.entity
+                    key.entity, request.entity
                 )));
             }
         }
@@ -148,6 +148,7 @@ impl<T: Transport> Erasure<T> {
             }
             if let Some(id) = receipt.id {
                 receipt.status = Status::get(client, id).await.ok();
+                receipt.add_recorded_problems();
             }
             remaining::list(request, &erased, &recorded, &mut receipt).await;
             (receipt.recorded_in, receipt.warnings) = (Vec::from_iter(recorded.destinations), recorded.warnings);

@@ -137,6 +137,13 @@ impl Receipt {
         }
     }
 
+    /// Adds the problems that only the cluster knows of.
+    pub(crate) fn add_recorded_problems(&mut self) {
+        let recorded = self.status.iter().flat_map(|status| &status.problems);
+        let new = Vec::from_iter(recorded.filter(|of| !self.problems.contains(of)).cloned());
+        self.problems.extend(new);
+    }
+
     pub(crate) fn add_history(&mut self, result: HistoryResult) {
         match result {
             HistoryResult::Erased(table) => self.history.push(table),

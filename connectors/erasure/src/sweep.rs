@@ -10,7 +10,7 @@ use stoa_env::Transport;
 use stoa_protocol::erasure::{Erasure, ErasureChange, KeyHash};
 use stoa_protocol::erasure_status::{HistoryWork, TableWork};
 use stoa_protocol::key::encode_key;
-use stoa_protocol::{ClusterId, KeyColumn, KeyValue};
+use stoa_protocol::{ClusterId, FeatureGroup, KeyColumn, KeyValue};
 use stoa_storage::Storage;
 
 /// The lists that a cluster's [`HistoryWork`] refers to.
@@ -62,6 +62,17 @@ impl Sweep {
 }
 
 impl PendingKeys {
+    /// All keys of the lists that cover a feature group, for callers who cannot see which are pending.
+    pub async fn listed<T: Transport>(client: &Client<T>, group: &FeatureGroup) -> Result<Vec<Self>, AdminError> {
+        let lists = client.export_erasures(|list| list.scope.covers(group)).await?.into_iter();
+        Ok(lists.map(|list| Self { list: Arc::new(list), since_us: i64::MIN, skipped_us: Vec::new() }).collect())
+    }
+
+    /// The entities that the list leaves alone although they have its key columns.
+    pub fn excluded(&self) -> &[String] {
+        &self.list.list.scope.excluded
+    }
+
     /// The key columns.
     pub fn columns(&self) -> &[KeyColumn] {
         &self.list.list.scope.columns

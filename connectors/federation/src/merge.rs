@@ -57,9 +57,9 @@ impl Merge {
         sides[1].recorded.clear();
         let mut ambiguous = Vec::new();
         for scope in sides.iter().flat_map(|side| &side.erasures).map(|change| &change.list.scope) {
-            let entities = sides.iter().flat_map(|side| side.catalog.groups_in(scope)).map(|group| &group.entity);
-            let entities = entities.filter(|entity| entity.keys.len() == scope.columns.len());
-            let names = BTreeSet::from_iter(entities.map(|entity| entity.name.clone()));
+            let groups = sides.iter().flat_map(|side| side.catalog.groups_in(scope));
+            let held = groups.flat_map(|group| scope.held_keys(&group.erasable_columns()));
+            let names = BTreeSet::from_iter(held.filter(|key| key.is_whole).map(|key| key.entity));
             if names.len() > 1 && !sides.iter().all(|side| side.erasures.iter().any(|of| of.list.scope == *scope)) {
                 ambiguous.push((scope.clone(), names));
             }

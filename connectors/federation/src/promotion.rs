@@ -103,7 +103,7 @@ impl<T: Transport> Agent<T> {
             self.control.backup_command(&BackupCommand::RestoreSource(saved)).await?;
         }
         copy_training_records(project, [&old, &self.control]).await?;
-        let applies = |list: &ListId| catalog.groups_of_project(project).any(|group| list.hasher(group).is_some());
+        let applies = |list: &ListId| catalog.groups_of_project(project).any(|group| list.scope.covers(group));
         for erasures in old.export_erasures(applies).await? {
             self.control.change_erasures(&erasures).await?;
         }

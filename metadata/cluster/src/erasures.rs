@@ -23,6 +23,8 @@ pub use self::status::ErasureView;
 use crate::{ClusterMetadata, reject};
 
 const ABANDONED: &str = "the request stopped before all its keys were recorded; repeat it with the same keys";
+/// The most logs that a record names as problems.
+const UNSEARCHABLE_MAX: usize = 8;
 
 /// An update, with what the leader adds to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,7 +139,8 @@ impl ClusterMetadata {
     pub(crate) fn track_table(&mut self, group: FeatureGroupId, location: &str) -> Result<(), ErrorBody> {
         match self.catalog.group(group).filter(|_| self.cluster_version >= QUALITY_VERSION && !location.is_empty()) {
             Some(known) => {
-                self.erasure_log.track(location, &known.group.project, &known.group.entity, self.cluster_version)
+                let columns = known.group.erasable_columns();
+                self.erasure_log.track(location, &known.group.project, &columns, self.cluster_version)
             }
             None => Ok(()),
         }
@@ -191,18 +194,39 @@ impl ClusterMetadata {
         };
         // A recovery resets the counter, and a ticket from before it must not cover new records.
         let counter = self.erasure_log.counter.max(now_us.try_into().unwrap_or(0));
-        self.erasure_log
-            .add(ErasureRecord { list: list.clone(), request: request.clone(), progress }, self.cluster_version)?;
+        let mut request = request.clone();
+        self.add_unsearchable_logs(list, &mut request.problems);
+        self.erasure_log.add(ErasureRecord { list: list.clone(), request, progress }, self.cluster_version)?;
         self.erasure_log.counter = counter + 1;
         Ok(())
+    }
+
+    /// Adds a problem for each log that has personal values of a list's keys, but not the keys.
+    fn add_unsearchable_logs(&self, ListId { scope, .. }: &ListId, problems: &mut Vec<String>) {
+        let logs = self.catalog.groups().map(|known| &known.group).filter(|group| group.is_log());
+        let logs = logs.filter(|log| scope.has_hidden_key(&log.erasable_columns()));
+        let mut found = Vec::from_iter(logs.map(|log| (log.full_name(), "drop the log, delete its table")));
+        if found.is_empty() {
+            let tables = self.erasure_log.tables.iter().filter(|(_, table)| scope.has_hidden_key(&table.entity));
+            found.extend(tables.map(|(location, _)| (location.clone(), "delete the table")));
+        }
+        for (log, remedy) in found.into_iter().take(UNSEARCHABLE_MAX) {
+            let problem = format!(
+                "the log {log} has personal features whose key its view hides, so their rows cannot be found; {remedy} \
+                 and run `stoa forget --untrack-history TABLE`"
+            );
+            if !problems.contains(&problem) {
+                problems.push(problem);
+            }
+        }
     }
 
     fn record_unrequested(&mut self, list: &ListId, since_us: i64) {
         let seed = (self.map.cluster, (self.map.version, self.erasure_log.counter)).to_bytes();
         let (id, mut request) = (xxhash_rust::xxh3::xxh3_64(&seed).into(), ErasureRequest::default());
         (request.id, request.erased_us) = (id, since_us);
-        let entities = self.catalog.groups_in(&list.scope).map(|group| group.entity.name.clone());
-        let mut unconfirmed = Vec::from_iter(BTreeSet::from_iter(entities));
+        self.add_unsearchable_logs(list, &mut request.problems);
+        let mut unconfirmed = Vec::from_iter(self.catalog.entities_in(&list.scope));
         // Before version 23, only the sender of the keys deletes rows.
         let rows_deleted = self.cluster_version < RECOVERY_VERSION;
         // After an upgrade or a recovery the keys' entity is defined. A restore defines it only after the merge.

@@ -35,6 +35,10 @@ pub const MODEL: &str = "log_model";
 /// `u` unavailable, and otherwise `-`. Trailing dashes are left out, and it is null if nothing remains.
 pub const STATUSES: &str = "log_statuses";
 
+/// Starts an alias of [`STATUSES`], such as `hidden:customer.customer_id`. It says that the log has personal values of
+/// that entity but lacks that key column, so an erasure cannot find them.
+pub const HIDDEN_KEY: &str = "hidden:";
+
 /// Maximum number of prediction columns. The same limit applies to the additional entities.
 pub const PREDICTIONS_MAX: usize = 32;
 
@@ -181,7 +185,7 @@ impl<'a> LoggedKey<'a> {
         format!("{}/{}.{}", self.role, self.entity, self.key)
     }
 
-    fn parse(alias: &'a str) -> Option<Self> {
+    pub(crate) fn parse(alias: &'a str) -> Option<Self> {
         let (role, rest) = alias.split_once('/')?;
         let (entity, key) = rest.split_once('.')?;
         Some(Self { role, entity, key })

@@ -5,6 +5,7 @@ use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::erasure::{Erasure, ErasureChange, KeyHash};
 use stoa_protocol::erasure_work::Decision;
+use stoa_protocol::logging::LOG_ENTITY;
 use stoa_protocol::text::timestamp;
 
 use crate::Manifest;
@@ -21,7 +22,9 @@ pub(super) fn decision(
     let mut decision = Decision::new(change.list.salt);
     decision.is_merge = true;
     decision.included.extend(saved.entries.iter().filter_map(|entry| match &entry.definition {
-        Definition::Entity(entity) if change.list.scope.positions(entity).is_some() => Some(entity.name.clone()),
+        Definition::Entity(entity) if change.list.scope.positions(entity).is_some() || entity.name == LOG_ENTITY => {
+            Some(entity.name.clone())
+        }
         _ => None,
     }));
     let has_aggregates = |entry: &&CatalogEntry| {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use stoa_protocol::expression::Source;
-use stoa_protocol::logging::{LoggedKey, Logging, MODEL, NOW, POSITION, REQUEST_ID, STATUSES, TIME};
+use stoa_protocol::logging::{HIDDEN_KEY, LoggedKey, Logging, MODEL, NOW, POSITION, REQUEST_ID, STATUSES, TIME};
 use stoa_protocol::on_demand::RequestInput;
 use stoa_protocol::{ErrorBody, Feature, FeatureType, FeatureView, KeyColumn};
 
@@ -15,6 +15,14 @@ pub(crate) struct LogColumn {
     pub feature: Feature,
     /// The projects whose personal features it has values of.
     pub personal: BTreeSet<String>,
+}
+
+/// A hidden link that is the key of a personal feature.
+pub(crate) struct HiddenKey {
+    feature: String,
+    link: String,
+    /// See [`HIDDEN_KEY`].
+    pub alias: String,
 }
 
 impl LogColumn {
@@ -98,21 +106,30 @@ impl Catalog {
 
     /// Refuses a view that finds personal features through a hidden link. An erasure could not find their rows.
     pub(crate) fn check_erasable(&self, known: &KnownView) -> Result<(), ErrorBody> {
-        let (view, hidden) = (&known.view, known.definition.hidden());
+        self.hidden_keys(known).first().map_or(Ok(()), |HiddenKey { feature, link, .. }| {
+            bad_request(format!(
+                "an erasure could not find the personal feature {feature} in the log, because its key {link} is \
+                 hidden; remove `hidden` from {link} in a new version"
+            ))
+        })
+    }
+
+    /// The hidden links through which a view finds personal features.
+    pub(crate) fn hidden_keys(&self, known: &KnownView) -> Vec<HiddenKey> {
+        let (view, hidden, mut found) = (&known.view, known.definition.hidden(), Vec::new());
         let personal = BTreeSet::from_iter(self.personal_in_view(view).names);
         let is_hidden =
             |link: &str| view.features.iter().position(|of| of.name == link).is_some_and(|at| hidden.contains(at));
         for (feature, role) in view.features.iter().zip(view.roles_by_feature()) {
-            let mut links = role.into_iter().flat_map(|role| &role.keys).filter_map(|key| key.link());
-            if let Some(link) = links.find(|link| personal.contains(&feature.name) && is_hidden(link)) {
-                return bad_request(format!(
-                    "an erasure could not find the personal feature {} in the log, because its key {link} is hidden; \
-                     remove `hidden` from {link} in a new version",
-                    feature.name
-                ));
+            let Some(source) = self.group(feature.group).filter(|_| personal.contains(&feature.name)) else { continue };
+            for key in role.into_iter().flat_map(|role| &role.keys) {
+                if let Some(link) = key.link().filter(|link| is_hidden(link)) {
+                    let alias = format!("{HIDDEN_KEY}{}.{}", source.group.entity.name, key.key);
+                    found.push(HiddenKey { feature: feature.name.clone(), link: link.to_owned(), alias });
+                }
             }
         }
-        Ok(())
+        found
     }
 
     fn type_in(&self, view: &FeatureView, at: usize) -> Option<FeatureType> {

@@ -9,15 +9,15 @@ use stoa_protocol::catalog::{Definition, GroupDefinition};
 use stoa_protocol::extension::options::OfflineOnly;
 use stoa_protocol::extension::{ExtensionMap, Extensions};
 use stoa_protocol::history::HistoryDefinition;
-use stoa_protocol::limits::LATE_HORIZON_US_DEFAULT;
-use stoa_protocol::logging::{LOG_ENTITY, Logging, TIME, log_entity, log_name};
+use stoa_protocol::limits::{FEATURE_ALIASES_MAX, LATE_HORIZON_US_DEFAULT};
+use stoa_protocol::logging::{LOG_ENTITY, Logging, STATUSES, TIME, log_entity, log_name};
 use stoa_protocol::versions::LOGGING_VERSION;
 use stoa_protocol::widen::widens;
 use stoa_protocol::{ErrorBody, ErrorCode, Feature, FeatureGroup};
 
 use crate::access::permissions::Principal;
 use crate::context::ApplyContext;
-use crate::definitions::log_columns::LogColumn;
+use crate::definitions::log_columns::{HiddenKey, LogColumn};
 use crate::error::{bad_request, reject};
 use crate::state::{Catalog, KnownView, subject_of};
 
@@ -80,10 +80,18 @@ impl Catalog {
             } else if self.groups_of(&known.view).any(|group| is_changed(subject_of(group))) {
                 // A log must not keep the owner of a feature group from changing it.
                 let mut updated = self.clone();
-                match updated.define_log(&name, &known, context) {
-                    Ok(()) => *self = updated,
-                    Err(_) => self.mark_personal(&log_name(&name), &self.served_columns(&known)),
+                if updated.define_log(&name, &known, context).is_ok() {
+                    *self = updated;
                 }
+            }
+        }
+        // The rows of a log stay when logging is turned off, so its marks still follow their sources.
+        for name in Vec::from_iter(self.groups().filter_map(|known| known.group.logged_view())) {
+            let Some(known) = self.view_named(&name.project, &name.name, name.version) else { continue };
+            if self.groups_of(&known.view).any(|group| is_changed(subject_of(group))) {
+                let (columns, hidden) = (self.served_columns(known), self.hidden_keys(known));
+                self.mark_hidden_keys(&log_name(&name), hidden, context);
+                self.mark_personal(&log_name(&name), &columns);
             }
         }
         Ok(())
@@ -157,6 +165,25 @@ impl Catalog {
         self.set_extensions(&group, &ExtensionMap::from([(Subject::Group(name.clone()), options)]))?;
         self.mark_personal(&name, &columns);
         Ok(())
+    }
+
+    /// Records that erasures cannot find some personal values of a log.
+    fn mark_hidden_keys(&mut self, log: &FullName, hidden: Vec<HiddenKey>, context: &mut ApplyContext<'_>) {
+        let Some(known) = self.group_named(&log.project, &log.name, log.version) else { return };
+        let mut definition = GroupDefinition::clone(&known.definition);
+        let Some(statuses) = definition.features.iter_mut().find(|of| of.name == STATUSES) else { return };
+        let count = statuses.aliases.len();
+        for HiddenKey { alias, .. } in hidden {
+            if !statuses.aliases.contains(&alias) && statuses.aliases.len() < FEATURE_ALIASES_MAX {
+                statuses.aliases.push(alias);
+            }
+        }
+        if statuses.aliases.len() > count {
+            let mut updated = self.clone();
+            if updated.define(&[Definition::Group(definition)], context).is_ok() {
+                *self = updated;
+            }
+        }
     }
 
     /// Gives the columns of a log the marks that their sources have now.

@@ -94,7 +94,7 @@ stoa_protocol::wire_struct!(ErasureProgress {
 pub struct KnownTable {
     /// The project of its feature group.
     pub project: String,
-    /// The entity.
+    /// The entity, with the [other columns](stoa_protocol::FeatureGroup::erasable_columns) that can hold keys.
     pub entity: Entity,
     /// The table is erased up to this ticket.
     pub ticket: u64,

@@ -1,5 +1,6 @@
 //! The erasure lists, and the permissions to use them. Like the catalog, they use persistent maps, so a clone is cheap.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -227,7 +228,13 @@ impl ErasureList {
 impl Catalog {
     /// The feature groups that an erasure applies to.
     pub fn groups_in<'a>(&'a self, scope: &'a ErasureScope) -> impl Iterator<Item = &'a FeatureGroup> {
-        self.groups().map(|known| &known.group).filter(|group| scope.positions(&group.entity).is_some())
+        self.groups().map(|known| &known.group).filter(|group| scope.covers(group))
+    }
+
+    /// The entities whose keys an erasure applies to in those feature groups.
+    pub fn entities_in(&self, scope: &ErasureScope) -> BTreeSet<String> {
+        let held = self.groups().flat_map(|known| scope.held_keys(&known.group.erasable_columns()));
+        held.map(|key| key.entity).collect()
     }
 
     /// Checks the permission to erase keys.

@@ -2,12 +2,12 @@
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use stoa_catalog::{ErasureRecord, KnownTable};
-use stoa_protocol::erasure::Salt;
+use stoa_protocol::erasure::{HeldKey, Salt};
 use stoa_protocol::erasure_status::{ErasureStatus, HistoryWork, Part, TableWork, Wait, destination_of};
 use stoa_protocol::history::{HistoryState, HistoryStatus};
+use stoa_protocol::logging::LOG_ENTITY;
 use stoa_protocol::purge::Purges;
 use stoa_protocol::text::timestamp;
 
@@ -30,7 +30,7 @@ pub struct ErasureView<'a> {
     archivers: BTreeMap<String, String>,
     /// The tables in use whose archiver has reported a problem.
     stalled: BTreeSet<String>,
-    /// The histories without a known table.
+    /// The histories without a known table, and the logs that have gained columns since their last report.
     unlocated: Vec<HistoryStatus>,
 }
 
@@ -41,7 +41,7 @@ impl<'a> ErasureView<'a> {
         for record in log.pending() {
             tables.entry(record.list.salt).or_insert_with(|| {
                 let all = log.tables.iter().map(|(location, table)| (location, table.as_ref()));
-                all.filter(|(_, table)| record.list.scope.positions(&table.entity).is_some()).collect()
+                all.filter(|(_, table)| record.list.scope.covers_columns(&table.entity)).collect()
             });
         }
         let (mut archivers, mut stalled, mut unlocated) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
@@ -50,6 +50,11 @@ impl<'a> ErasureView<'a> {
             let status = state.records.status(history, now_us);
             if status.state() == HistoryState::Stalled {
                 stalled.insert(status.report.location.clone());
+            }
+            let table = log.tables.get(&status.report.location);
+            let group = catalog.group(status.group_id).map(|known| &known.group).filter(|group| group.is_log());
+            if group.zip(table).is_some_and(|(group, table)| group.erasable_columns().keys != table.entity.keys) {
+                unlocated.push(status.clone());
             }
             match status.state() {
                 _ if status.report.location.is_empty() => unlocated.push(status),
@@ -84,7 +89,10 @@ impl<'a> ErasureView<'a> {
         all.unsearched = self.unsearched().filter(is_visible).cloned().collect();
         let records = Vec::from_iter(log.pending().filter(|of| !of.progress.history_erased && of.progress.ticket > 0));
         let Some(first_us) = records.iter().map(|record| record.request.erased_us).min() else { return all };
-        let entities = BTreeSet::from_iter(self.state.catalog.groups().map(|known| &known.group.entity.name));
+        let groups = || self.state.catalog.groups().map(|known| &known.group);
+        let logged = groups().flat_map(|group| group.logged_keys().map(|(key, _)| key.entity));
+        let own = groups().map(|group| group.entity.name.as_str());
+        let entities = BTreeSet::from_iter(own.chain(logged).chain([LOG_ENTITY]));
         let excluding = log.before(None).map(|record| &record.request);
         let excluding =
             Vec::from_iter(excluding.filter(|of| !of.excluded_history.is_empty() && of.erased_us >= first_us));
@@ -95,17 +103,24 @@ impl<'a> ErasureView<'a> {
             let Some(since_us) = pending().map(|of| of.request.erased_us).min().filter(|_| is_allowed(table)) else {
                 continue;
             };
-            let (work, entity) = (tables.entry(location).or_default(), &table.entity.name);
-            let was_included = LazyCell::new(|| self.state.was_included(*salt, entity));
-            let is_confirmed = |of: &&Arc<ErasureRecord>| {
-                of.request.included.contains(entity)
-                    || (entities.contains(entity) && (!of.progress.unconfirmed.contains(entity) || *was_included))
+            let held = pending().next().map(|of| of.list.scope.held_keys(&table.entity)).unwrap_or_default();
+            let is_confirmed = |HeldKey { entity, .. }: &HeldKey| {
+                let was_included = LazyCell::new(|| self.state.was_included(*salt, entity));
+                let is_used = entities.contains(entity.as_str());
+                pending().all(|of| {
+                    of.request.included.contains(entity)
+                        || of.request.excluded_history.contains(entity)
+                        || (is_used && (!of.progress.unconfirmed.contains(entity) || *was_included))
+                })
             };
-            work.is_confirmed = (work.is_confirmed || work.lists.is_empty()) && pending().all(is_confirmed);
+            let work = tables.entry(location).or_default();
+            work.is_confirmed = (work.is_confirmed || work.lists.is_empty()) && held.iter().all(is_confirmed);
             work.is_due |= pending().any(|record| rewrite_us(record) <= self.now_us);
             work.lists.push((*salt, since_us));
             (work.location, work.archiver) = (location.clone(), self.archivers.get(location).cloned());
-            let skipped = excluding.iter().filter(|of| of.excluded_history.contains(entity));
+            // A log can have the keys of several entities, so only the exclusions in the list apply to it.
+            let entity = &table.entity.name;
+            let skipped = excluding.iter().filter(|of| entity != LOG_ENTITY && of.excluded_history.contains(entity));
             work.skipped_us = skipped.map(|of| of.erased_us).collect();
         }
         (all.ticket, all.tables) = (log.counter, tables.into_values().collect());
@@ -116,7 +131,7 @@ impl<'a> ErasureView<'a> {
     pub fn is_behind(&self, table: &KnownTable, ticket: u64) -> bool {
         self.state.erasure_log.pending().any(|record| {
             let is_listed = (1..=ticket).contains(&record.progress.ticket) && !record.progress.history_erased;
-            is_listed && record.list.scope.positions(&table.entity).is_some() && may_hold(table, record)
+            is_listed && may_hold(table, record)
         })
     }
 
@@ -133,7 +148,7 @@ impl<'a> ErasureView<'a> {
 
     fn history_waits(&self, record: &ErasureRecord) -> impl Iterator<Item = Wait> {
         let unlocated = self.unlocated.iter().filter_map(|status| {
-            record.list.scope.positions(&self.state.catalog.group(status.group_id)?.group.entity)?;
+            self.state.catalog.group(status.group_id).filter(|known| record.list.scope.covers(&known.group))?;
             let reason = match status.state() {
                 HistoryState::Stalled => STALLED,
                 _ => "no archiver has reported its table; run `stoa archive`",
@@ -177,11 +192,12 @@ pub(super) fn is_purged(purges: &Purges, record: &ErasureRecord) -> bool {
     progress.revision.is_some_and(|at| at == 0 || (progress.rows_deleted && purges.has_purged(list.salt, at)))
 }
 
-/// Whether a table in the record's scope may still hold erased rows.
+/// Whether a table may still hold erased rows.
 fn may_hold(table: &KnownTable, record: &ErasureRecord) -> bool {
     let is_behind =
         record.progress.revision.is_none_or(|revision| revision > 0 && table.ticket < record.progress.ticket);
-    is_behind && !record.request.excluded_history.contains(&table.entity.name)
+    let is_erased = |key: &HeldKey| !record.request.excluded_history.contains(&key.entity);
+    is_behind && record.list.scope.held_keys(&table.entity).iter().any(is_erased)
 }
 
 /// A rewrite reads all keys of a table and restarts its backfills, so erasures are batched for a quarter of the period.

@@ -1,10 +1,12 @@
 //! Erasure lists: salted hashes of the keys that `stoa forget` has erased, and the requests that use them.
 
 mod exclusion;
+mod held_keys;
 
 use std::fmt;
 use std::hash::Hasher;
 
+pub use self::held_keys::{HeldKey, RowHasher};
 use crate::model::catalog::{Entity, FeatureGroup, KeyColumn};
 use crate::values::key::{KeyType, key_prefix};
 use crate::wire::ids::{FeatureGroupId, MapVersion, PartitionId};
@@ -59,7 +61,8 @@ impl Salt {
     }
 }
 
-/// The feature groups that a list applies to: those whose key includes `columns`, now and in the future.
+/// The feature groups that a list applies to: those whose key includes `columns`, and the logs that
+/// [hold](Self::held_keys) them, now and in the future.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ErasureScope {
     /// The key columns of the erased entity, in its order.
@@ -73,13 +76,16 @@ impl ErasureScope {
     /// The positions of [`Self::columns`] in an entity's key, or `None` if the entity is out of scope. Integer
     /// columns match whatever their widths.
     pub fn positions(&self, entity: &Entity) -> Option<Vec<usize>> {
-        let is_integer = |ty| matches!(ty, KeyType::Int8 | KeyType::Int16 | KeyType::Int32 | KeyType::Int64);
         let position = |wanted: &KeyColumn| {
-            let has_type = |ty| ty == wanted.ty || (is_integer(ty) && is_integer(wanted.ty));
-            entity.keys.iter().position(|column| column.name == wanted.name && has_type(column.ty))
+            entity.keys.iter().position(|column| column.name == wanted.name && is_comparable(column.ty, wanted.ty))
         };
         if self.excluded.contains(&entity.name) { None } else { self.columns.iter().map(position).collect() }
     }
+}
+
+fn is_comparable(one: KeyType, other: KeyType) -> bool {
+    let is_integer = |ty| matches!(ty, KeyType::Int8 | KeyType::Int16 | KeyType::Int32 | KeyType::Int64);
+    one == other || (is_integer(one) && is_integer(other))
 }
 
 /// The identity of an erasure list. It never changes.
@@ -93,7 +99,8 @@ pub struct ListId {
 crate::wire_struct!(ListId { salt, scope });
 
 impl ListId {
-    /// Hashes the keys of a feature group for this list, or `None` if the group is out of scope.
+    /// Hashes the keys of a feature group for this list, or `None` if they lack its columns. For the keys in the
+    /// features of a log, see [`Self::row_hashers`].
     pub fn hasher(&self, group: &FeatureGroup) -> Option<KeyHasher> {
         let positions = self.scope.positions(&group.entity)?;
         Some(KeyHasher { salt: self.salt, types: group.entity.key_types(), positions })

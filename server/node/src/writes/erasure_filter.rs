@@ -1,17 +1,18 @@
 //! Drops erased events before the leader proposes them, so that they reach no log, snapshot or change stream. An event
-//! is erased if its key is on an [erasure list](stoa_protocol::erasure), and its time is at most the key's cutoff.
+//! is erased if a key that it holds is on an [erasure list](stoa_protocol::erasure), and its time is at most that key's
+//! cutoff.
 
 use stoa_catalog::{ErasureList, Erasures};
 use stoa_protocol::aggregate::{Layout, State};
 use stoa_protocol::codec::put_bytes;
-use stoa_protocol::erasure::KeyHasher;
+use stoa_protocol::erasure::{Erasure, KeyHash, RowHasher};
 use stoa_protocol::message::WriteAnswer;
 use stoa_protocol::stored_rows::{Cell, RowHeader, StoredRow, StoredRows, StoredValue};
 use stoa_protocol::{DecodeError, FeatureGroup, RowBatch, RowOp};
 
 /// The erasure lists that cover one feature group.
 pub(crate) struct Filter<'a> {
-    lists: Vec<(&'a ErasureList, KeyHasher)>,
+    lists: Vec<(&'a ErasureList, RowHasher)>,
     group: &'a FeatureGroup,
 }
 
@@ -27,14 +28,24 @@ impl<'a> Filter<'a> {
         if erasures.is_empty() {
             return None;
         }
-        let lists: Vec<_> = erasures.lists().filter_map(|list| Some((list, list.id().hasher(group)?))).collect();
+        let hashers = |list: &'a ErasureList| list.id().row_hashers(group).into_iter().map(move |of| (list, of));
+        let lists: Vec<_> = erasures.lists().flat_map(hashers).collect();
         (!lists.is_empty()).then_some(Self { lists, group })
     }
 
     /// Divides a batch into kept and erased rows. Returns `None` if every row is kept.
     pub fn divide(&self, batch: &RowBatch) -> Option<Divided> {
-        let is_kept =
-            |row: usize| batch.op(row) == RowOp::Delete || Some(batch.event_time(row)) > self.cutoff_us(batch.key(row));
+        self.divide_logged(batch, i64::MAX)
+    }
+
+    /// Like [`Self::divide`], for a batch that arrived at `arrival_us`. A later erasure also covers rows dated ahead.
+    pub fn divide_logged(&self, batch: &RowBatch, arrival_us: i64) -> Option<Divided> {
+        let has_event_time = self.group.event_time.is_some();
+        let is_kept = |row: usize| {
+            let is_old =
+                |of: Erasure| batch.event_time(row) <= of.cutoff_us(has_event_time) || arrival_us <= of.erased_us;
+            batch.op(row) == RowOp::Delete || !self.erasures(|hasher| hasher.hash_row(batch, row)).any(is_old)
+        };
         let (kept, dropped): (_, Vec<u32>) = (0..batch.rows() as u32).partition(|row| is_kept(*row as usize));
         (!dropped.is_empty()).then_some(Divided { kept, dropped })
     }
@@ -78,10 +89,14 @@ impl<'a> Filter<'a> {
     }
 
     fn cutoff_us(&self, key: &[u8]) -> Option<i64> {
-        let erasures = self.lists.iter().filter_map(|(list, hasher)| {
-            list.get(hasher.hash(key)).filter(|erasure| !list.is_excluded(&self.group.entity.name, *erasure))
-        });
+        let erasures = self.erasures(|hasher| hasher.hash_key(key));
         erasures.map(|erasure| erasure.cutoff_us(self.group.event_time.is_some())).max()
+    }
+
+    fn erasures(&self, hash: impl Fn(&RowHasher) -> Option<KeyHash>) -> impl Iterator<Item = Erasure> {
+        self.lists.iter().filter_map(move |(list, hasher)| {
+            list.get(hash(hasher)?).filter(|erasure| !list.is_excluded(hasher.entity(), *erasure))
+        })
     }
 }
 

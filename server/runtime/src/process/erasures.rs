@@ -181,14 +181,15 @@ async fn fetch_keys(client: &Client, state: &ClusterMetadata, records: &Records)
         remote = client.for_cluster(home).await?.export_erasures(|of| of == list).await?.pop();
     }
     let own = Vec::from_iter(catalog.groups_in(&list.scope).filter(|group| catalog.is_primary(&group.project)));
-    let has_tables = state.erasure_log.tables.values().any(|table| list.scope.positions(&table.entity).is_some());
+    let has_tables = state.erasure_log.tables.values().any(|table| list.scope.covers_columns(&table.entity));
     let has_fenced_copy = catalog.groups_in(&list.scope).any(|group| catalog.is_fenced(group.id));
     // A member can keep feature groups that its home has lost, and that the caller has therefore not seen.
-    let unseen = own.iter().find(|group| records.iter().any(|of| !of.request.included.contains(&group.entity.name)));
+    let held = Vec::from_iter(own.iter().flat_map(|group| list.scope.held_keys(&group.erasable_columns())));
+    let unseen = held.iter().find(|key| records.iter().any(|of| !of.request.included.contains(&key.entity)));
     let refusal = match (unseen, remote) {
-        (Some(group), _) => Some(format!(
+        (Some(key), _) => Some(format!(
             "entity {0} was not in the plan; repeat the erasure with --include {0} or --exclude {0}",
-            group.entity.name
+            key.entity
         )),
         (None, None) if has_tables || has_fenced_copy || !own.is_empty() => {
             Some("it may not read the home cluster's list; repeat the erasure with `stoa forget` as admin".into())

@@ -48,13 +48,14 @@ fn links(catalog: &Catalog, scope: &ErasureScope) -> BTreeSet<(FeatureGroupId, u
     found
 }
 
-/// The features that have the name of the scope's only key column.
+/// The features that have the name of the scope's only key column. Those of a log are erased if they have its type.
 fn namesakes(catalog: &Catalog, scope: &ErasureScope) -> BTreeSet<(FeatureGroupId, u16)> {
     let [column] = &scope.columns[..] else { return BTreeSet::new() };
     let groups = catalog.groups().map(|known| &known.group).filter(|of| !scope.excluded.contains(&of.entity.name));
     let found = groups.filter_map(|group| {
         let (at, _) = group.live_features().find(|(_, feature)| feature.name == column.name)?;
-        Some((group.id, at))
+        let is_searched = group.is_log() && scope.positions(&group.erasable_columns()).is_some();
+        (!is_searched).then_some((group.id, at))
     });
     found.collect()
 }

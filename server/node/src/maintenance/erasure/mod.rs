@@ -170,7 +170,7 @@ pub(crate) fn plan(
     Ok(ErasurePlan {
         groups: distinct(groups().map(|group| group.full_name()).collect()),
         views: distinct(views.collect()),
-        entities: distinct(groups().map(|group| group.entity.name.clone()).collect()),
+        entities: distinct(catalog.entities_in(&scope)),
         mismatched: distinct(used.filter(is_mismatched).map(|entity| entity.name.clone()).collect()),
         last_backup_us: state.backups().last_us,
         scope,

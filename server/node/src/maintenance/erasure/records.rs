@@ -157,7 +157,7 @@ impl Eraser {
     ) -> Result<Vec<u8>, ErrorBody> {
         let ClusterMetadata { catalog, erasure_log: log, .. } = self.erasure_state(timeout).await?;
         catalog.may_erase(&who, &scope)?;
-        let tables = log.tables.iter().filter(|(_, table)| scope.positions(&table.entity).is_some());
+        let tables = log.tables.iter().filter(|(_, table)| scope.covers_columns(&table.entity));
         let mut found = BTreeSet::from_iter(tables.filter_map(|(location, _)| destination_of(location)));
         // Add unsearched destinations only of the caller's own projects, because it may have no access to the others.
         let own = log.tables.iter().filter(|(_, table)| catalog.may_define(&who, &table.project).is_ok());

@@ -30,7 +30,8 @@ const FOUND_MAX: usize = 2_048;
 /// Recognizes the keys of one erasure.
 pub(super) struct Examiner {
     list: ErasureList,
-    hasher: KeyHasher,
+    /// `None` for a log, which has no stored rows.
+    hasher: Option<KeyHasher>,
     entity: String,
     erased_us: i64,
 }
@@ -205,14 +206,16 @@ fn look_up(
 
 impl Examiner {
     pub fn new(list: &ErasureList, group: &FeatureGroup, erased_us: i64) -> Result<Self, ErrorBody> {
-        let hasher = list.id().hasher(group).ok_or_else(|| {
-            ErrorBody::new(ErrorCode::BadRequest, format!("the erasure list does not cover {}", group.full_name()))
-        })?;
+        let hasher = list.id().hasher(group);
+        if hasher.is_none() && !group.is_log() {
+            let message = format!("the erasure list does not cover {}", group.full_name());
+            return Err(ErrorBody::new(ErrorCode::BadRequest, message));
+        }
         Ok(Self { list: list.clone(), hasher, entity: group.entity.name.clone(), erased_us })
     }
 
     pub fn erasure_of(&self, key: &[u8]) -> Option<(KeyHash, Erasure)> {
-        let hash = self.hasher.hash(key);
+        let hash = self.hasher.as_ref()?.hash(key);
         // The caller of a single erasure has named its entities.
         let applies = |of: &Erasure| self.erased_us != ALL_ERASURES || !self.list.is_excluded(&self.entity, *of);
         Some((hash, self.list.get(hash).filter(applies)?))

@@ -219,7 +219,7 @@ fn smaller(one: Room, other: Room) -> Room {
 fn remove_erased(state: &ClusterMetadata, group: &FeatureGroup, range: &mut LogRange) -> bool {
     let (Some(filter), mut is_changed) = (Filter::of(&state.erasures, group), false) else { return false };
     range.batches.retain_mut(|batch| {
-        let Some(divided) = filter.divide(&batch.rows) else { return true };
+        let Some(divided) = filter.divide_logged(&batch.rows, batch.stamp_us) else { return true };
         is_changed = true;
         batch.rows.select(&divided.kept).map(|kept| batch.rows = kept).is_some()
     });

@@ -289,7 +289,7 @@ impl Eraser {
         let (end, purges) = (self.ctx.now().plus(PEER_TIMEOUT), state.purges());
         let lists = state.erasures.lists().filter(|list| !purges.has_purged(list.id().salt, list.revision()));
         let scopes = Vec::from_iter(lists.map(|list| &list.id().scope));
-        let is_covered = |group: &&FeatureGroup| scopes.iter().any(|scope| scope.positions(&group.entity).is_some());
+        let is_covered = |group: &&FeatureGroup| scopes.iter().any(|scope| scope.covers(group));
         let check_dropped = || {
             // An erasure does not delete from a dropped feature group or a discarded generation.
             let (definitions, reader) = (hosted.view.definitions(), hosted.view.reader());
