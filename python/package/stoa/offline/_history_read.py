@@ -72,7 +72,9 @@ def read(group: Group, start: Time, end: Time, options: Options) -> Any:
         pin, gaps = Pin.of(table), list(table.state.gaps)
 
         def select() -> Selected:
-            _check_retention(table, start_us)
+            # A log has nothing before its cutoff, so all that it has is a complete period.
+            if not (spec.is_log and start is None):
+                _check_retention(table, start_us)
             return HistoryQuery(engine, pin, start_us, end_us).run(features)
 
         found = retry_lost_files({group.name: pin}, select)

@@ -186,7 +186,9 @@ class _Placement:
 
     def _fits(self, table: Table) -> bool:
         ours, theirs = ((list(spec.keys.items()), bool(spec.aggregates)) for spec in (self._spec, table.spec))
-        return ours == theirs
+        # Erasures must still find the keys in the old rows of a log.
+        new, old = ({(name, one.identity) for name, one in of.logged_columns} for of in (self._spec, table.spec))
+        return ours == theirs and old <= new
 
     def _take_over(self, table: Table, cause: LossyCause) -> Table:
         if not self._fits(table):

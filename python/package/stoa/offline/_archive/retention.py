@@ -1,5 +1,6 @@
-"""Removes rows that no training set after a cutoff can choose."""
+"""Removes rows that no training set after a cutoff can choose. Of a log, it removes all rows before the cutoff."""
 
+import math
 from contextlib import closing
 from dataclasses import replace
 
@@ -10,6 +11,7 @@ from .._engines.duckdb import DuckDB, background_memory
 from .._queries.events import has_id, id_columns
 from .._queries.selection import Selection
 from .._tables.files import DataFile
+from .._tables.schema import TIME
 from .._tables.segments import Period, Segments, condition, span_of_block
 from .._tables.state import State
 from .._tables.table import CommitConflict, Table
@@ -20,6 +22,9 @@ _ORDERS_AT_ONCE = 1 << 20
 def apply_retention(table: Table, retention_us: int, now_us: int) -> None:
     # Labels at the start of the retention period need the events of their windows.
     cutoff = now_us - retention_us - table.spec.span_us
+    if table.spec.is_log:
+        _remove_before(table, cutoff)
+        return
     files = [file for file in table.files if _may_be_older(file, cutoff) and not table.state.is_staged(file)]
     if not files or table.state.is_switching or table.spec.has_lifetime:
         return
@@ -42,6 +47,27 @@ def apply_retention(table: Table, retention_us: int, now_us: int) -> None:
                     kept = writer.close()
                 table.update(note_cutoff, kept, [file])
             engine.drop(orders)
+
+
+def _remove_before(table: Table, cutoff: int) -> None:
+    """Only the files that span the cutoff are read."""
+    removed, added = [], []
+    for file in table.files:
+        first, last = file.bounds.get("_event_time", (-math.inf, math.inf))
+        if last < cutoff:
+            removed.append(file)
+        elif first < cutoff:
+            with table.writer() as writer:
+                for rows in table.read(file):
+                    writer.write(rows.filter(pc.greater_equal(rows["_event_time"], pa.scalar(cutoff, TIME))))
+                added += writer.close()
+            removed.append(file)
+
+    def note_cutoff(state: State) -> State:
+        return replace(state, retained_from_us=max(cutoff, state.retained_from_us or cutoff))
+
+    if removed:
+        table.update(note_cutoff, added, removed)
 
 
 def _may_be_older(file: DataFile, cutoff: int) -> bool:

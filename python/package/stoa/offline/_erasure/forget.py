@@ -22,10 +22,11 @@ from ..._terminal import print_line
 from ...errors import NotFound, StoaError
 from .._tables.files import DataFile
 from .._tables.locate import open_tables
-from .._tables.schema import MONTH, TIME, GroupSpec
+from .._tables.schema import LOG_ENTITY, MONTH, TIME, GroupSpec
 from .._tables.storage import Storage
 from .._tables.table import STATE_DIRECTORY, CommitConflict, Matcher, Table
 from .._tables.training_set_files import DIRECTORY, source_keys
+from .held_keys import HeldKey, held_keys
 
 _ATTEMPTS_MAX = 50
 # The sequence number of the deletes that an erasure writes, as history stores it.
@@ -37,7 +38,10 @@ _SET_FILE = re.compile(rf"({DIRECTORY}/[^/]+/[^/]+)/.+")
 
 
 class Erasure:
-    """The keys to erase. `keys` has a list of values for each column, and `until_us` the cutoff of each key."""
+    """The keys to erase. `keys` has a list of values for each column, and `until_us` the cutoff of each key.
+
+    The keys of `excluded` entities are left alone.
+    """
 
     def __init__(
         self,
@@ -45,7 +49,9 @@ class Erasure:
         keys: Sequence[Sequence[Any]],
         until_us: Sequence[int],
         erased_us: int,
+        excluded: Sequence[str] = (),
     ) -> None:
+        self._scope, self._excluded = list(columns.items()), excluded
         self._types = {name: _compared_as(kind) for name, kind in columns.items()}
         self._erased_at = pa.scalar(erased_us, TIME)
         arrays = {
@@ -53,11 +59,12 @@ class Erasure:
             for name, values in zip(columns, keys, strict=True)
         }
         self._keys = pa.table({**arrays, "_until": pa.array(until_us, TIME)})
-        self.columns = [*columns, *ROW_COLUMNS]
 
-    def covers(self, spec: GroupSpec) -> bool:
-        types = {name: _compared_as(kind) for name, kind in spec.keys.items()}
-        return self._types.items() <= types.items()
+    def held(self, spec: GroupSpec) -> list[HeldKey]:
+        return held_keys(spec, self._scope, self._excluded)
+
+    def columns(self, spec: GroupSpec) -> list[str]:
+        return [*dict.fromkeys(name for key in self.held(spec) for name in key.columns), *ROW_COLUMNS]
 
     def matches(self, spec: GroupSpec, rows: pa.Table) -> "np.ndarray[Any, Any]":
         """For each row, whether it is erased.
@@ -65,7 +72,13 @@ class Erasure:
         An event survives only if it is newer than the erasure and arrived after it.
         """
         erased = np.zeros(len(rows), bool)
-        rows = rows.select(self.columns).append_column("_row", pa.array(np.arange(len(rows))))
+        for key in self.held(spec):
+            erased[self._positions(spec, key, rows)] = True
+        return erased
+
+    def _positions(self, spec: GroupSpec, key: HeldKey, rows: pa.Table) -> "np.ndarray[Any, Any]":
+        rows = rows.select([*key.columns, *ROW_COLUMNS]).rename_columns([*self._types, *ROW_COLUMNS])
+        rows = rows.append_column("_row", pa.array(np.arange(len(rows))))
         for at, (name, kind) in enumerate(self._types.items()):
             rows = rows.set_column(at, name, rows[name].cast(kind))
             rows = rows.filter(pc.is_in(rows[name], self._keys[name]))
@@ -75,14 +88,13 @@ class Erasure:
                 is_old = (pc.field("_event_time") <= pc.field("_until")) | pc.field("_arrival_time").is_null()
                 is_ours = pc.field("_deleted") & (pc.field("_sequence") == ERASURE_SEQUENCE)
                 rows = rows.filter(is_old | (pc.field("_arrival_time") <= self._erased_at) | is_ours)
-            erased[rows["_row"].to_numpy()] = True
-        return erased
+        return np.asarray(rows["_row"].to_numpy(), np.int64)
 
 
 def run_command(client: Client, job: Mapping[str, Any]) -> int:
     """Reads the keys and locations from standard input, and prints a line of JSON for each result and each problem."""
     job = {**job, **json.load(sys.stdin)}
-    erasure = Erasure(dict(job["columns"]), job["keys"], job["until_us"], job["erased_us"])
+    erasure = Erasure(dict(job["columns"]), job["keys"], job["until_us"], job["erased_us"], job["excluded"])
     if job["flush"]:
         # Without the flush, the archiver's next commit fails, and it reads its uncommitted rows again without the keys.
         with suppress(StoaError):
@@ -99,7 +111,7 @@ def erase(table: Table, erasure: Matcher) -> dict[str, int]:
         erasures = table.state.erasures
         try:
             unseen = [file for file in table.files if file.path not in examined]
-            for file, pieces in table.read_each(unseen, erasure.columns):
+            for file, pieces in table.read_each(unseen, erasure.columns(table.spec)):
                 has_keys = any(erasure.matches(table.spec, rows).any() for rows in pieces)
                 examined[file.path] = _rewrite(table, file, erasure) if has_keys else (0, [])
             # Listed before the commit, after which the writers of these files can no longer commit them.
@@ -153,10 +165,9 @@ def _erase_all(cluster: str, erasure: Erasure, job: Mapping[str, Any]) -> Iterat
     for location, is_named in sorted(found.items()):
         try:
             table = Table(Storage(location))
-            entity = table.spec.definition["entity"]
-            if not erasure.covers(table.spec) or entity in job["excluded"]:
+            if not (entities := {key.entity for key in erasure.held(table.spec)}):
                 continue
-            if entity not in job["included"]:
+            if entity := min(entities - {*job["included"], LOG_ENTITY}, default=None):
                 raise StoaError(
                     f"its entity {entity} has these key columns but was not in the plan; pass --include {entity} if "
                     f"it identifies the same people, or --exclude-history {entity} if not"

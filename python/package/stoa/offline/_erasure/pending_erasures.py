@@ -46,7 +46,7 @@ def _matcher(connection: _native.Connection, sweep: _native.Sweep, table: Table)
     name, location = table.spec.name, table.storage.uri
     if work := next((one for one in sweep.tables() if one["location"] == location), None):
         listed = ListedKeys(sweep.keys(location), table.state)
-        return listed if work["is_confirmed"] else _Undecided(listed)
+        return listed if work["is_confirmed"] else _Undecided(listed, listed.entities(table.spec))
     status = _status(connection, name)
     if not status or status["may_archive"]:
         return None
@@ -59,8 +59,12 @@ def _matcher(connection: _native.Connection, sweep: _native.Sweep, table: Table)
             raise
         ticket, is_confirmed = None, True
     if has_role(connection, name):
-        blocked = _BlockedKeys(connection.group(name), table.state)
-        return blocked if is_confirmed else _Undecided(blocked)
+        group = connection.group(name)
+        if table.spec.is_log:
+            listed = ListedKeys(sweep.listed_keys(group), table.state)
+            return listed if is_confirmed else _Undecided(listed, listed.entities(table.spec))
+        blocked = _BlockedKeys(group, table.state)
+        return blocked if is_confirmed else _Undecided(blocked, {table.spec.definition["entity"]})
     if ticket is None:
         # Before cluster version 23, a refusal would stop the readers of every table.
         remedy = _REMEDY.format(name.partition("/")[0])
@@ -109,12 +113,15 @@ def _await_rewrite(connection: _native.Connection, sweep: _native.Sweep, table: 
 class _Undecided:
     """For a table whose entity no erasure has named. Keeping its matching rows and hiding them can both be wrong."""
 
-    def __init__(self, matcher: Matcher) -> None:
-        self._matcher, self.columns = matcher, matcher.columns
+    def __init__(self, matcher: Matcher, entities: set[str]) -> None:
+        self._matcher, self._entities = matcher, entities
+
+    def columns(self, spec: GroupSpec) -> list[str]:
+        return self._matcher.columns(spec)
 
     def matches(self, spec: GroupSpec, rows: pa.Table) -> "np.ndarray[Any, Any]":
         if (matches := self._matcher.matches(spec, rows)).any():
-            raise Conflict(f"the history of {spec.name} cannot be read: {undecided_reason(spec)}")
+            raise Conflict(f"the history of {spec.name} cannot be read: {undecided_reason(self._entities)}")
         return matches
 
 
@@ -124,7 +131,9 @@ class _BlockedKeys:
     def __init__(self, group: _native.Group, state: State) -> None:
         spec = GroupSpec(group.definition())
         self._converter, self._state = RowConverter(spec, None, spec, group, {}), state
-        self.columns = [*spec.keys, "_event_time", "_arrival_time", "_order"]
+
+    def columns(self, spec: GroupSpec) -> list[str]:
+        return [*spec.keys, "_event_time", "_arrival_time", "_order"]
 
     def matches(self, spec: GroupSpec, rows: pa.Table) -> "np.ndarray[Any, Any]":
         # An event that arrived before the erasure is erased even if it is dated later.

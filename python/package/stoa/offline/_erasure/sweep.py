@@ -2,7 +2,7 @@
 
 import os
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -19,6 +19,7 @@ from .._tables.state import BLOCK_ROWS, State, first_order_of
 from .._tables.storage import Storage
 from .._tables.table import Table
 from .forget import ERASURE_SEQUENCE, ROW_COLUMNS, erase, search, untrack_hint
+from .held_keys import HeldKey, held_keys
 from .lost_erasures import record_erasures
 
 _ERRORS = (StoaError, OSError, pa.ArrowException)
@@ -35,24 +36,45 @@ class Decisions:
 
 
 class ListedKeys:
-    """Matches the rows of all pending erasures of a table, and keeps what was written after each."""
+    """Matches the rows of all pending erasures of a table, and keeps what was written after each.
 
-    def __init__(self, lists: Sequence[PendingKeys], state: State) -> None:
-        self._lists, self._state = lists, state
-        self.columns = [*dict.fromkeys(name for one in lists for name, _ in one.columns()), *ROW_COLUMNS, "_order"]
+    The keys of `skipped` entities are left alone.
+    """
+
+    def __init__(self, lists: Sequence[PendingKeys], state: State, skipped: Collection[str] = ()) -> None:
+        self._lists, self._state, self._skipped = lists, state, skipped
+
+    def entities(self, spec: GroupSpec) -> set[str]:
+        return {key.entity for _, key in self._held(spec)}
+
+    def columns(self, spec: GroupSpec) -> list[str]:
+        return [*dict.fromkeys(name for _, key in self._held(spec) for name in key.columns), *ROW_COLUMNS, "_order"]
 
     def matches(self, spec: GroupSpec, rows: pa.Table) -> "np.ndarray[Any, Any]":
         erased = np.zeros(len(rows), bool)
-        for keys in self._lists:
-            columns = [rows[name].cast(_INTEGER_TYPES.get(kind, rows[name].type)) for name, kind in keys.columns()]
-            values = [column.to_numpy().tolist() for column in columns]
-            if found := keys.find(values, spec.definition["event_time"] is not None, spec.definition["entity"]):
+        for keys, key in self._held(spec):
+            present = np.arange(len(rows))
+            for name in key.columns:
+                present = present[pc.is_valid(rows[name]).to_numpy()[present]]
+            values = [
+                rows[name].take(present).cast(_INTEGER_TYPES.get(kind, rows[name].type)).to_numpy().tolist()
+                for name, (_, kind) in zip(key.columns, keys.columns(), strict=True)
+            ]
+            if found := keys.find(values, spec.definition["event_time"] is not None, key.entity):
                 at, cutoff_us, erased_us = np.array(found, np.int64).T
+                at = present[at]
                 theirs = rows.select([*ROW_COLUMNS, "_order"]).take(at)
                 is_ours = pc.and_(theirs["_deleted"], pc.equal(theirs["_sequence"], ERASURE_SEQUENCE))
                 erased[at] |= theirs["_event_time"].cast(pa.int64()).to_numpy() <= cutoff_us
                 erased[at] |= (arrival_us(self._state, theirs) <= erased_us) | is_ours.fill_null(False).to_numpy()
         return erased
+
+    def _held(self, spec: GroupSpec) -> list[tuple[PendingKeys, HeldKey]]:
+        return [
+            (keys, key)
+            for keys in self._lists
+            for key in held_keys(spec, keys.columns(), [*keys.excluded(), *self._skipped])
+        ]
 
 
 def arrival_us(state: State, rows: pa.Table) -> Any:
@@ -90,7 +112,7 @@ def search_destinations(sweep: Sweep, destinations: Sequence[str]) -> Iterator[s
                 table = Table(Storage(location))
                 if table.state.cluster not in others:
                     spec = table.spec
-                    sweep.found(location, spec.name.partition("/")[0], spec.definition["entity"], [*spec.keys.items()])
+                    sweep.found(location, spec.name.partition("/")[0], spec.definition["entity"], spec.erasable_columns)
             sweep.searched(destination)
         except _ERRORS as error:
             yield f"history under {destination} was not searched: {error}{untrack_hint(error, destination)}"
@@ -131,25 +153,32 @@ def _erase_table(sweep: Sweep, work: Mapping[str, Any], decisions: Decisions) ->
         # The table was deleted, provided that this machine can see its destination.
         search(Storage(_destination(location)))
         return
-    entity = table.spec.definition["entity"]
-    is_confirmed = work["is_confirmed"] or entity in decisions.include
-    if not is_confirmed and entity in decisions.exclude_history:
+    spec, lists = table.spec, sweep.keys(location)
+    skipped = set() if work["is_confirmed"] else {*decisions.exclude_history} - {*decisions.include}
+    keys = ListedKeys(lists, table.state, skipped)
+    if skipped and not keys.entities(spec):
         return
     if table.state.cluster not in sweep.clusters() and not {location, _destination(location)} & {*decisions.history}:
         raise StoaError(
             f"it belongs to another cluster; run `stoa forget --purge --history {shlex.quote(location)}` to erase it "
             f"too, or `stoa forget --untrack-history {shlex.quote(location)}` to leave it alone"
         )
-    keys = ListedKeys(sweep.keys(location), table.state)
-    if not is_confirmed and any(
-        keys.matches(table.spec, rows).any() for rows in table.read_all(table.files, keys.columns)
-    ):
-        raise StoaError(undecided_reason(table.spec))
+    undecided = ListedKeys(lists, table.state, {*skipped, *decisions.include})
+    if not work["is_confirmed"] and undecided.entities(spec):
+        pieces = table.read_all(table.files, undecided.columns(spec))
+        if any(undecided.matches(spec, rows).any() for rows in pieces):
+            raise StoaError(undecided_reason(keys.entities(spec)))
     erase(table, keys)
 
 
-def undecided_reason(spec: GroupSpec) -> str:
-    entity = spec.definition["entity"]
+def undecided_reason(entities: Collection[str]) -> str:
+    entity, *others = sorted(entities)
+    if others:
+        return (
+            f"it has erased keys, but not all of its entities were in the plan; run `stoa forget --purge` with "
+            f"--include for each of {', '.join([entity, *others])} that identifies the same people, and "
+            "--exclude-history for the others"
+        )
     return (
         f"it has erased keys, but its entity {entity} was not in the plan; run `stoa forget --purge --include "
         f"{entity}` if it identifies the same people, or `stoa forget --purge --exclude-history {entity}` if not"

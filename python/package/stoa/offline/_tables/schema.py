@@ -19,6 +19,9 @@ MONTH = "_month"
 ORIGIN = "_aggregates"
 """In a feature group with aggregates: the stream and offset of an event, if its writer gave them."""
 
+LOG_ENTITY = "stoa_log_row"
+"""The entity of the logs of views."""
+
 # Longer than the range of event times, and small enough to subtract from one.
 _LIFETIME_US = 1 << 61
 
@@ -117,6 +120,9 @@ class GroupSpec:
         self.has_lifetime = self.span_us == _LIFETIME_US
         self.event_id: list[int] = definition.get("event_id", [])
         """The positions of the features that identify an event of a key."""
+        self.is_log: bool = definition.get("entity") == LOG_ENTITY
+        self.logged_columns = [(name, self.features[at]) for name, at in definition.get("logged_columns", ())]
+        """In a log: each name and alias of a feature that can hold keys."""
 
     def with_aggregates_of(self, archived: "GroupSpec") -> "GroupSpec":
         """A grant hides aggregates and their inputs. `archived` is the same definition from the history table."""
@@ -152,6 +158,11 @@ class GroupSpec:
         return [{"name": name, "type": one.type, "quantized": one.quantized} for (name, _), one in self.columns.items()]
 
     @property
+    def erasable_columns(self) -> list[tuple[str, str]]:
+        """The names and types by which erasures find keys."""
+        return [*self.keys.items(), *((name, one.type) for name, one in self.logged_columns)]
+
+    @property
     def span_columns(self) -> list[str]:
         """The columns that decide whether a row is in a `Span`."""
         return ["_order", "_arrival_time", *[ORIGIN] * (ORIGIN in self.schema.names)]
@@ -170,7 +181,10 @@ def portable(definition: Mapping[str, Any]) -> dict[str, Any]:
         {name: value for name, value in one.items() if value or name not in ("among", "aligned")}
         for one in definition.get("aggregates", ())
     ]
-    return {**definition, "aggregates": aggregates} if aggregates else dict(definition)
+    stored = {name: value for name, value in definition.items() if name != "logged_columns"}
+    if logged := definition.get("logged_columns"):
+        stored["logged_columns"] = [list(column) for column in logged]
+    return {**stored, "aggregates": aggregates} if aggregates else stored
 
 
 def _features_of(features: Iterable[Mapping[str, Any]]) -> list[FeatureSpec]:

@@ -10,7 +10,7 @@ from .files import DataFile
 from .schema import GroupSpec, portable
 from .state_position import decode_position, encode_position
 
-FORMAT = 4
+FORMAT = 5
 # A state that needs none of these is written in format 1, which earlier releases read.
 _FORMAT_2_FIELDS = ("switches", "columns", "switched_us", "anchor", "skip_before_us", "merged")
 # Likewise for format 2, which also lacks `Backfill.at_us` and the switches of loads.
@@ -238,6 +238,9 @@ class State:
         fields = {"format": 4 if self.needs_format_4 else 3, **vars(self), "group": portable(self.group)}
         if not self.rebuilds:
             del fields["rebuilds"]
+        if self.spec.is_log:
+            # Earlier releases would report an erasure as done without searching the features of a log.
+            return json.dumps(fields | {"format": 5}, default=vars).encode()
         has_loads = any(one.cause in LOAD_CAUSES for one in self.switches) or any(one.at_us for one in self.backfills)
         if self.needs_format_4 or has_loads or any(fields[name] for name in _FORMAT_3_FIELDS):
             return json.dumps(fields, default=vars).encode()

@@ -37,8 +37,8 @@ class CommitConflict(Conflict):
 
 
 class Matcher(Protocol):
-    columns: list[str]
-    """The columns that `matches` needs."""
+    def columns(self, spec: GroupSpec) -> list[str]:
+        """The columns that `matches` needs."""
 
     def matches(self, spec: GroupSpec, rows: pa.Table) -> "np.ndarray[Any, Any]":
         """For each row, whether it is erased."""
@@ -130,14 +130,14 @@ class Table:
         names = list(columns or self.spec.schema.names)
         return (
             (file, filter(len, (rows.filter(~self._is_hidden(rows)).select(names) for rows in pieces)))
-            for file, pieces in self._read_stored(files, list(dict.fromkeys([*names, *self.hidden.columns])))
+            for file, pieces in self._read_stored(files, list(dict.fromkeys([*names, *self.hidden.columns(self.spec)])))
         )
 
     def hidden_orders(self, files: Sequence[DataFile]) -> pa.Table | None:
         """The `_order` of the files' hidden rows, if there are any, for engines that read the files themselves."""
         if not self.hidden:
             return None
-        known, columns = self._hidden_orders, list(dict.fromkeys([*self.hidden.columns, "_order"]))
+        known, columns = self._hidden_orders, list(dict.fromkeys([*self.hidden.columns(self.spec), "_order"]))
         for file, pieces in self._read_stored([file for file in files if file.path not in known], columns):
             known[file.path] = [rows.select(["_order"]).filter(self._is_hidden(rows)) for rows in pieces]
         found = [orders for file in files for orders in known[file.path] if orders]
