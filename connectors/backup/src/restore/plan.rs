@@ -10,6 +10,7 @@ use stoa_protocol::catalog::{Definition, GrantDefinition};
 use stoa_protocol::checks::Checks;
 use stoa_protocol::evolution::evolve;
 use stoa_protocol::extension::{ExtensionMap, Extensions, replacements};
+use stoa_protocol::logging::LOG_ENTITY;
 use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::memory_quota::MemoryQuota;
 use stoa_protocol::on_demand::OnDemandView;
@@ -251,6 +252,14 @@ fn resolve(
             if is_same { Ok(Action::Keep) } else { Err("has different keys in the cluster".into()) }
         }
         _ if !options.selection.includes(&saved.definition.id()) => Ok(Action::Keep),
+        // A backup has no rows of a log, and a restore does not undo what was served.
+        (Definition::Group(in_backup), Definition::Group(in_cluster), _)
+            if [in_backup, in_cluster].iter().all(|of| of.entity == LOG_ENTITY)
+                && extends(&in_cluster.features, &in_backup.features)
+                && target.catalog.restoring.iter().all(|(group, _)| Some(*group) != old.group) =>
+        {
+            Ok(Action::Keep)
+        }
         (Definition::Group(in_backup), Definition::Group(in_cluster), OnExisting::Merge)
             if target.merges_aggregates
                 && saved.definition.has_aggregates()

@@ -3,6 +3,7 @@
 use stoa_protocol::about::{About, DefinitionId, FullName, Subject};
 use stoa_protocol::backup::{CatalogEntry, CatalogExport};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::logging::LOG_ENTITY;
 
 use super::{RestoreOptions, Selection};
 use crate::Error;
@@ -55,6 +56,9 @@ pub(super) fn rename(
     // The plan lists what the backup has instead.
     let Some(mut entry) = saved.entries.iter().find(is_old).cloned() else { return Ok(options.selection.clone()) };
     let Definition::Group(group) = &mut entry.definition else { unreachable!("its subject is a feature group") };
+    if group.entity == LOG_ENTITY {
+        return Err(Error::Refused(format!("{old} is a log, whose rows are only in history; use `stoa history read`")));
+    }
     (group.name, group.version) = (new.name.clone(), new.version);
 
     // A feature that was marked as personal after the backup is personal in the copy too.

@@ -324,8 +324,10 @@ impl Catalog {
                 || self.access(project).is_none_or(|access| principal.reads_personal(project, access))
         };
         if group.is_log() {
-            // The projects that own the features decide, as they do for the view.
-            return self.logged_personal(group).filter(|(_, owner)| !is_permitted(owner)).map(|(at, _)| at).collect();
+            // The projects that own the features decide, as they do for the view. The log can outlast them.
+            let is_denied =
+                |owner: &str| !is_permitted(if self.project(owner).is_some() { owner } else { &group.project });
+            return self.logged_personal(group).filter(|(_, owner)| is_denied(owner)).map(|(at, _)| at).collect();
         }
         if is_permitted(&group.project) { BTreeSet::new() } else { self.personal_features(group) }
     }

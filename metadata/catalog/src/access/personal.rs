@@ -20,7 +20,8 @@ impl Catalog {
         let (subject, project) = (subject_of(group), &group.project);
         let mut personal = self.about(&subject)?.personal_features(group);
         personal.retain(|at| !group.features[usize::from(*at)].dropped);
-        if personal.is_empty() {
+        // The marks of a log are those of its sources, which get the notice.
+        if personal.is_empty() || group.is_log() {
             return None;
         }
         let names = |positions: &BTreeSet<u16>| {
