@@ -1,0 +1,128 @@
+"""Every reader of a view may log, and a log protects personal features as their own projects do."""
+
+import shutil
+import subprocess
+from dataclasses import replace
+
+import pytest
+
+import stoa
+from log_support import logged, post, readable, send
+from stoa import Access, Entity, Feature, FeatureGroup, FeatureView, OnDemandFeature, Project
+from support import command, eventually, variables
+from test_pending_erasures import key_of
+
+pytestmark = pytest.mark.filterwarnings("ignore:.*personal")
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    client = stoa.local(tmp_path_factory.mktemp("log_access"))
+    yield client
+    client.stop()
+    shutil.rmtree(client.directory)
+
+
+class Logged:
+    """The project NAME logs a view of the features of the project NAME_crm."""
+
+    def __init__(self, client, name, quota=None):
+        self.client, self.name, self.log = client, name, f"{name}/rank_log@1"
+        entity = Entity(name, keys={f"{name}_id": "Int64"})
+        self.crm = Project(f"{name}_crm", access=Access(owners=["admin"]))
+        features = [Feature("age", "Int32", personal=True), Feature("city", "String")]
+        self.group = FeatureGroup("people", project=self.crm, entity=entity, features=features)
+        computed = [OnDemandFeature("is_adult", "age >= 18")]
+        self.view = FeatureView(
+            "rank", project=name, entities=[entity], features=[self.group], on_demand=computed, logging=True
+        )
+        project = Project(name, access=Access(owners=["admin"], personal=["key:own_reader"]), quota=quota)
+        grant = stoa.Grant(group=self.group, features=["age", "city"], to=name)
+        client.apply(self.crm, project, entity, self.group, grant, self.view)
+
+    def make_public(self):
+        self.client.apply(replace(self.group, features=[replace(one, personal=False) for one in self.group.features]))
+
+    def connect(self, key):
+        return stoa.connect(self.client.seeds, certs=self.client.certs, api_key=key)
+
+
+def test_a_reader_may_log_but_not_delete_and_others_may_not_log(cluster):
+    shop = Logged(cluster, "shop")
+    reader, outsider = key_of(cluster, "shop", "a", "reader"), key_of(cluster, "shop_crm", "a", "owner")
+    # It may not read the view, because that has a personal feature.
+    assert send(cluster, shop.log, key=reader, denied={})[0] == 403
+    shop.make_public()
+    logged(cluster, shop.log, key=reader, allowed={"shop_id": 1})
+    assert {send(cluster, shop.log, key=key, denied={})[0] for key in (outsider, None)} <= {401, 403, 404}
+
+    row = {"request_id": "allowed", "log_position": 0}
+    status, refusal = post(cluster, f"groups/{shop.log}/delete", {"keys": row}, reader)
+    assert (status, "only `stoa forget`" in str(refusal)) == (400, True), refusal
+    with shop.connect(reader) as client, pytest.raises(stoa.StoaError):
+        client.group(shop.log).delete({"request_id": ["allowed"], "log_position": [0]})
+
+    cluster.apply(replace(shop.view, logging=False))
+    assert send(cluster, shop.log, key=reader, off={})[0] == 409
+    assert readable(cluster, shop.log) == ["allowed"]
+
+
+@pytest.mark.parametrize("is_logging", [True, pytest.param(False, marks=pytest.mark.full)])
+def test_the_project_of_a_personal_feature_decides_who_reads_its_columns(cluster, is_logging):
+    name = f"ads{int(is_logging)}"
+    ads = Logged(cluster, name)
+    cluster.apply(replace(ads.view, logging=is_logging))
+    assert f"of {ads.log}" not in command(cluster, "health", "--json")
+
+    def allowed(client):
+        def is_allowed(column):
+            try:
+                return readable(client, ads.log, columns=[column]) == []
+            except stoa.Forbidden:
+                return False
+
+        return set(filter(is_allowed, ["age", "is_adult", "city"]))
+
+    # Neither owning the log's project nor being under its `personal` is enough.
+    keys = key_of(cluster, name, "own", "reader"), key_of(cluster, name, "own", "owner")
+    with ads.connect(keys[0]) as reader, ads.connect(keys[1]) as owner:
+        assert allowed(reader) == allowed(owner) == {"city"}
+        cluster.apply(replace(ads.group, features=[replace(one, personal=True) for one in ads.group.features]))
+        eventually(lambda: allowed(owner) == set())
+    assert allowed(cluster) == {"age", "is_adult", "city"}
+
+
+def test_erasing_needs_the_owner_role_in_the_project_of_a_log(cluster):
+    bank = Logged(cluster, "bank")
+    key, body = key_of(cluster, "bank_crm", "a", "owner"), {"entity": "bank", "keys": {"bank_id": 1}, "dry_run": True}
+    assert post(cluster, "erasures", body, key)[0] == 403
+    cluster.apply(replace(bank.view, logging=False))
+    cluster.drop("group", bank.log)
+    assert post(cluster, "erasures", body, key)[0] == 200
+
+
+def test_logging_beyond_the_quota_makes_no_read_fail(cluster):
+    lab = Logged(cluster, "lab", stoa.Quota(rows_per_s=20))
+    lab.make_public()
+    key = key_of(cluster, "lab", "a", "reader")
+    with lab.connect(key) as client:
+        view = client.view(lab.view)
+        answer = view.get({"lab_id": [1]})
+        with view.logger(timeout=0.5) as logger:
+
+            def is_refused():
+                logger.log(answer, "same", shown=[0] * 2000)
+                return logger.flush().dropped
+
+            eventually(is_refused)
+            assert "quota" in str(logger.counts).lower()
+            for _ in range(5):
+                view.get({"lab_id": [1]}, timeout=2)
+
+
+@pytest.mark.full
+def test_a_log_cannot_be_restored_under_another_name(cluster, here):
+    log = Logged(cluster, "copy").log
+    command(cluster, "backup", "backups", "--project=copy")
+    arguments = [stoa._program.PROGRAM, "restore", "backups", "--group", log, "--as", "other"]
+    assert "is a log" in subprocess.run(arguments, env=variables(cluster), capture_output=True, text=True).stderr
