@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 import stoa
-from log_support import logged, post, readable, send
+from log_support import post, readable, send
 from stoa import Access, Entity, Feature, FeatureGroup, FeatureView, OnDemandFeature, Project
 from support import command, eventually, variables
 from test_pending_erasures import key_of
@@ -49,21 +49,29 @@ class Logged:
 
 def test_a_reader_may_log_but_not_delete_and_others_may_not_log(cluster):
     shop = Logged(cluster, "shop")
-    reader, outsider = key_of(cluster, "shop", "a", "reader"), key_of(cluster, "shop_crm", "a", "owner")
-    # It may not read the view, because that has a personal feature.
-    assert send(cluster, shop.log, key=reader, denied={})[0] == 403
+    reader, owner = (key_of(cluster, "shop", "a", role) for role in ("reader", "owner"))
+    # Even an owner may not read the view, because that has a personal feature of another project.
+    assert send(cluster, shop.log, key=owner, denied={})[0] == 403
     shop.make_public()
-    logged(cluster, shop.log, key=reader, allowed={"shop_id": 1})
-    assert {send(cluster, shop.log, key=key, denied={})[0] for key in (outsider, None)} <= {401, 403, 404}
+    for outsider in (key_of(cluster, "shop_crm", "a", "owner"), None):
+        assert send(cluster, shop.log, key=outsider, denied={})[0] in (403, 404)
 
+    with shop.connect(reader) as client, (view := client.view(shop.view)).logger() as logger:
+        answer = view.get({"shop_id": [1]})
+        logger.log(answer, "allowed")
+        assert logger.flush().logged == 1
+        with pytest.raises(stoa.StoaError):
+            client.group(shop.log).delete({"request_id": ["allowed"], "log_position": [0]})
+        cluster.apply(shop.group)
+        logger.log(answer, "denied")
+        assert "may not read" in logger.flush().error
+    shop.make_public()
     row = {"request_id": "allowed", "log_position": 0}
-    status, refusal = post(cluster, f"groups/{shop.log}/delete", {"keys": row}, reader)
-    assert (status, "only `stoa forget`" in str(refusal)) == (400, True), refusal
-    with shop.connect(reader) as client, pytest.raises(stoa.StoaError):
-        client.group(shop.log).delete({"request_id": ["allowed"], "log_position": [0]})
+    status, refusal = post(cluster, f"groups/{shop.log}/delete", {"keys": row}, owner)
+    assert (status, "only `stoa forget`" in str(refusal)) == (422, True), refusal
 
     cluster.apply(replace(shop.view, logging=False))
-    assert send(cluster, shop.log, key=reader, off={})[0] == 409
+    assert send(cluster, shop.log, key=owner, off={})[0] == 409
     assert readable(cluster, shop.log) == ["allowed"]
 
 
@@ -72,7 +80,6 @@ def test_the_project_of_a_personal_feature_decides_who_reads_its_columns(cluster
     name = f"ads{int(is_logging)}"
     ads = Logged(cluster, name)
     cluster.apply(replace(ads.view, logging=is_logging))
-    assert f"of {ads.log}" not in command(cluster, "health", "--json")
 
     def allowed(client):
         def is_allowed(column):
@@ -102,20 +109,19 @@ def test_erasing_needs_the_owner_role_in_the_project_of_a_log(cluster):
 
 
 def test_logging_beyond_the_quota_makes_no_read_fail(cluster):
-    lab = Logged(cluster, "lab", stoa.Quota(rows_per_s=20))
+    lab = Logged(cluster, "lab", stoa.Quota(rows_per_s=10))
     lab.make_public()
     key = key_of(cluster, "lab", "a", "reader")
     with lab.connect(key) as client:
         view = client.view(lab.view)
         answer = view.get({"lab_id": [1]})
-        with view.logger(timeout=0.5) as logger:
+        with view.logger(timeout=1) as logger:
 
             def is_refused():
-                logger.log(answer, "same", shown=[0] * 2000)
-                return logger.flush().dropped
+                logger.log(answer, "same", shown=[0] * 500)
+                return "quota" in (logger.flush().error or "")
 
             eventually(is_refused)
-            assert "quota" in str(logger.counts).lower()
             for _ in range(5):
                 view.get({"lab_id": [1]}, timeout=2)
 

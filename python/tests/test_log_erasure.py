@@ -181,7 +181,9 @@ def test_personal_values_behind_a_hidden_link_make_the_erasure_incomplete(cluste
     cluster.forget("landlord", landlord_id=1)
 
     cluster.apply(replace(view, logging=False))
-    cluster.apply(replace(landlords, features=[Feature("age", "Int32", personal=True)]))
+    with pytest.warns(UserWarning, match="`personal` has no effect") as caught:
+        cluster.apply(replace(landlords, features=[Feature("age", "Int32", personal=True)]))
+    assert not any(log in str(one.message) for one in caught)
     with pytest.raises(stoa.InvalidInput, match="its key owner is hidden"):
         cluster.apply(view)
     with pytest.raises(stoa.IncompleteErasure, match=f"the log {log} has personal features whose key its view hides"):
@@ -277,7 +279,7 @@ def test_retention_removes_every_old_row_and_reads_only_the_files_that_span_the_
     for name, days in {"ancient": 200, "recent": 0}.items():
         logged(cluster, log, ago(days=days, hours=1), **{name: {}})
     middle = ago(days=100).replace(day=15)
-    for name, day in {"before": 14, "at": 15, "after": 16}.items():
+    for name, day in {"before": 14, "cutoff": 15, "after": 16}.items():
         logged(cluster, log, middle.replace(day=day), **{name: {}})
     table = Table(Storage(location(cluster, log)))
     assert json.loads(table.state.to_json())["format"] == 5
@@ -285,7 +287,7 @@ def test_retention_removes_every_old_row_and_reads_only_the_files_that_span_the_
     monkeypatch.setattr(table, "read", lambda file: months.add(file.month) or read(file))
     now_us = int(ago(seconds=0).timestamp()) * 10**6
     apply_retention(table, now_us - int(middle.timestamp()) * 10**6 - middle.microsecond, now_us)
-    assert stored(table.storage.uri) == readable(cluster, log) == ["after", "at", "recent"]
+    assert stored(table.storage.uri) == readable(cluster, log) == ["after", "cutoff", "recent"]
     assert months <= {f"{middle:%Y-%m}"}
     with pytest.raises(stoa.InvalidInput, match="retention has removed"):
         readable(cluster, log, start=ago(days=300))
