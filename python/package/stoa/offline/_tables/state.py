@@ -245,7 +245,8 @@ class State:
         fields = {"format": 4 if self.needs_format_4 else 3, **vars(self), "group": portable(self.group)}
         if not self.rebuilds:
             del fields["rebuilds"]
-        if any(one.order for one in self.backfills):
+        # Earlier releases would report an erasure as done without searching the features of a log.
+        if self.spec.is_log or any(one.order for one in self.backfills):
             return json.dumps(fields | {"format": 5}, default=vars).encode()
         fields["backfills"] = [
             {name: of for name, of in vars(one).items() if name != "order"} for one in self.backfills
