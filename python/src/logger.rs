@@ -113,8 +113,8 @@ impl Logger {
             let numbers = given.extract::<PyReadonlyArray1<'_, f64>>()?;
             return Ok(numbers.as_array().iter().map(|number| Value::Float64(*number)).collect());
         };
-        // The logger refuses an unknown name, and lists the known ones.
-        self.column(name).map_or(Ok(Vec::new()), |column| input_values(&column, list))
+        // The logger handles an unknown name.
+        self.column(name).map_or(Ok(vec![Value::Null]), |column| input_values(&column, list))
     }
 
     /// Logs an answer of several multi-gets.

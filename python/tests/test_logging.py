@@ -99,11 +99,9 @@ def test_mistakes_raise_even_outside_the_sample_and_log_nothing(shop, doubles):
             ("request ID has 0 bytes", (answer, ""), buyer),
             ("expected a string", (answer, None), buyer),
             ("has 2 values", (answer, "r", [1, 2]), buyer),
-            ("no prediction score; it has prediction", (answer, "r", {"score": [1, 2, 3]}), buyer),
             ("shape", (answer, "r", np.ones((3, 2))), buyer),
             ("row 3 was shown", (answer, "r"), buyer | {"shown": [3]}),
             ("flatnonzero", (answer, "r"), buyer | {"shown": np.array([True, False, True])}),
-            ("buyer_no is missing", (answer, "r"), {}),
             ("not a value of type Int64", (answer, "r"), {"keys": {"buyer_no": "x"}}),
         ]:
             with pytest.raises(stoa.InvalidInput, match=message):
@@ -112,6 +110,29 @@ def test_mistakes_raise_even_outside_the_sample_and_log_nothing(shop, doubles):
         assert logger.flush() == stoa.LogCounts(0, 0, 3, None)
     with pytest.raises(stoa.InvalidInput, match="add `logging: true`"):
         doubles.logger()
+
+
+def test_an_entry_that_does_not_fit_the_setting_is_dropped_without_an_error(shop):
+    shop = shop(entities=["log_buyer"])
+    answer = shop.get([1])
+    with shop.view.logger() as logger:
+        assert not logger.log(answer, "a") and "buyer_no is missing" in logger.counts.error
+        assert not logger.log(answer, "b", {"score": [1]}, keys={"buyer_no": 1})
+        assert "no prediction score; it has [prediction]" in logger.counts.error
+        assert logger.log(answer, "c", keys={"buyer_no": 1, "not_declared_yet": 2})
+    assert (logger.counts.dropped, shop.rows("request_id")) == (2, [("c",)])
+
+
+def test_a_full_quota_drops_rows_within_the_timeout_and_spares_reads(shop, client):
+    shop = shop()
+    answer = shop.get(range(4000))
+    client.apply(stoa.Project(shop.project, quota=stoa.Quota(rows_per_s=100)))
+    view = stoa.connect(client.seeds, certs=client.certs, project=shop.project).view(shop.definition)
+    with view.logger(timeout=1) as logger:
+        for number in range(5):
+            logger.log(answer, number)
+        assert logger.flush().dropped >= 4000
+        assert view.get([1], inputs={"budget": 1.0}, timeout=2).is_complete
 
 
 def test_a_stalled_cluster_costs_rows_but_no_time(shop, client, caplog):

@@ -1,6 +1,10 @@
 //! What a caller logs besides the answer of a read.
 
+use stoa_protocol::limits::KEY_COLUMN_BYTES_MAX;
 use stoa_protocol::{KeyValue, Value};
+
+use crate::read::answer::ViewAnswer;
+use crate::read::rows::Rows;
 
 /// One request, for [`Logger::log`](crate::Logger::log).
 ///
@@ -61,5 +65,29 @@ impl<'a> LogEntry<'a> {
     #[must_use]
     pub fn starting_at(self, first_position: usize) -> Self {
         Self { first_position, ..self }
+    }
+
+    /// Checks that it fits an answer. This also applies outside the sample, so that a mistake shows at once.
+    pub(super) fn check(&self, rows: &Rows, answer: &ViewAnswer) -> Result<(), String> {
+        let (count, id_bytes) = (answer.rows(), self.request_id.len());
+        if !(1..=KEY_COLUMN_BYTES_MAX).contains(&id_bytes) {
+            return Err(format!("the request ID has {id_bytes} bytes; it must have 1 to {KEY_COLUMN_BYTES_MAX}"));
+        }
+        if rows.len() != count {
+            return Err(format!("got {} keys for an answer of {count} rows", rows.len()));
+        }
+        if let Some(row) = self.shown.iter().flatten().find(|row| **row >= count) {
+            return Err(format!("row {row} was shown, but the answer has {count} rows"));
+        }
+        if i32::try_from(self.first_position.saturating_add(self.shown.as_ref().map_or(count, Vec::len))).is_err() {
+            return Err(format!("position {} is too large", self.first_position));
+        }
+        match self.predictions.iter().find(|(_, values)| ![1, count].contains(&values.len())) {
+            Some((name, values)) => Err(format!(
+                "prediction {name:.64} has {} values; pass one for each of the answer's {count} rows",
+                values.len()
+            )),
+            None => Ok(()),
+        }
     }
 }

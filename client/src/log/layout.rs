@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use stoa_protocol::key::encode_key;
-use stoa_protocol::limits::{KEY_COLUMN_BYTES_MAX, VALUE_BYTES_MAX};
+use stoa_protocol::limits::VALUE_BYTES_MAX;
 use stoa_protocol::logging::{Logging, MODEL, NOW, STATUSES};
 use stoa_protocol::widen::{widen, widens};
 use stoa_protocol::{FeatureGroup, FeatureType, KeyType, KeyValue, Value};
@@ -46,7 +46,7 @@ pub(super) struct Layout {
 pub(super) enum Refusal {
     /// The caller's mistake.
     Invalid(String),
-    /// There is no room, or a feature has been widened and this layout has the old type.
+    /// There is no room, or the entry does not fit this layout, which follows the catalog.
     Dropped(String),
 }
 
@@ -95,45 +95,14 @@ impl Layout {
         &self.group
     }
 
-    /// The checks that cost nothing per row. They also apply to requests outside the sample, so that a mistake shows
-    /// at once.
-    pub fn check(&self, rows: &Rows, answer: &ViewAnswer, entry: &LogEntry<'_>) -> Result<(), String> {
-        let (count, id_bytes) = (answer.rows(), entry.request_id.len());
-        if !(1..=KEY_COLUMN_BYTES_MAX).contains(&id_bytes) {
-            return Err(format!("the request ID has {id_bytes} bytes; it must have 1 to {KEY_COLUMN_BYTES_MAX}"));
-        }
-        if rows.len() != count {
-            return Err(format!("got {} keys for an answer of {count} rows", rows.len()));
-        }
-        if let Some(row) = entry.shown.iter().flatten().find(|row| **row >= count) {
-            return Err(format!("row {row} was shown, but the answer has {count} rows"));
-        }
-        if i32::try_from(entry.first_position.saturating_add(entry.shown.as_ref().map_or(count, Vec::len))).is_err() {
-            return Err(format!("position {} is too large", entry.first_position));
-        }
-        for (name, values) in &entry.predictions {
-            self.check_known(Origin::Prediction, "prediction", name)?;
-            if ![1, count].contains(&values.len()) {
-                let given = values.len();
-                return Err(format!(
-                    "prediction {name} has {given} values; pass one for each of the answer's {count} rows"
-                ));
-            }
-        }
-        entry.keys.iter().try_for_each(|(name, _)| self.check_known(Origin::EntityKey, "additional key", name))?;
-        match self.names(Origin::EntityKey).find(|name| !entry.keys.iter().any(|(given, _)| given == name)) {
-            Some(name) => Err(format!("the key {name} is missing; pass a null if the request has none")),
-            None => Ok(()),
-        }
-    }
-
-    /// Encodes the values that are not in the answer. The entry must have passed [`Self::check`].
+    /// Encodes the values that are not in the answer. The entry must have passed [`LogEntry::check`].
     pub fn request<'a>(
         &self,
         keys: &Rows,
         answer: &'a ViewAnswer,
         entry: &'a LogEntry<'a>,
     ) -> Result<Request<'a>, Refusal> {
+        self.check_setting(entry).map_err(Refusal::Dropped)?;
         let rows = entry.shown.clone().unwrap_or_else(|| (0..answer.rows()).collect());
         let mut request = Request { answer, entry, rows, cells: Vec::new(), groups: Vec::new(), bytes: Vec::new() };
         for (feature, origin) in self.group.features.iter().zip(&self.origins) {
@@ -181,12 +150,17 @@ impl Layout {
         columns.filter(move |(_, of)| **of == origin).map(|(feature, _)| feature.name.as_str())
     }
 
-    fn check_known(&self, origin: Origin, what: &str, name: &str) -> Result<(), String> {
-        if self.names(origin).any(|known| known == name) {
-            return Ok(());
+    /// Keys that the setting lacks are ignored, so that callers can pass them before it is changed.
+    fn check_setting(&self, entry: &LogEntry<'_>) -> Result<(), String> {
+        let is_known = |name: &str| self.names(Origin::Prediction).any(|known| known == name);
+        if let Some((name, _)) = entry.predictions.iter().find(|(name, _)| !is_known(name)) {
+            let known = Vec::from_iter(self.names(Origin::Prediction)).join(", ");
+            return Err(format!("the view's `logging` has no prediction {name:.64}; it has [{known}]"));
         }
-        let known = Some(Vec::from_iter(self.names(origin)).join(", ")).filter(|names| !names.is_empty());
-        Err(format!("the view's `logging` has no {what} {name:.64}; it has {}", known.as_deref().unwrap_or("none")))
+        match self.names(Origin::EntityKey).find(|name| !entry.keys.iter().any(|(given, _)| given == name)) {
+            Some(name) => Err(format!("the key {name} is missing; pass a null if the request has none")),
+            None => Ok(()),
+        }
     }
 }
 

@@ -53,7 +53,7 @@ pub enum LogError {
     /// The view has no `logging`.
     #[error("view {0} has no log; add `logging: true` to its definition")]
     Off(String),
-    /// The entry does not fit the answer or the view's `logging`.
+    /// The entry does not fit the answer.
     #[error("cannot log the request: {0}")]
     Invalid(String),
     /// The view's definition could not be fetched.
@@ -125,11 +125,12 @@ impl<T: Transport> Logger<T> {
     /// sample or was dropped.
     ///
     /// # Errors
-    /// [`LogError::Invalid`], for a mistake of the caller. The state of the cluster causes no error.
+    /// [`LogError::Invalid`], for a mistake of the caller. The state of the cluster causes no error. Nor does an entry
+    /// that does not fit the view's `logging`, which can change at any time: it is dropped.
     pub fn log(&self, rows: &Rows, answer: &ViewAnswer, entry: &LogEntry<'_>) -> Result<bool, LogError> {
         let Shared { counters, options, .. } = &*self.0;
         let (target, count) = (self.0.current(), entry.shown.as_ref().map_or(answer.rows(), Vec::len));
-        target.layout.check(rows, answer, entry).map_err(LogError::Invalid)?;
+        entry.check(rows, answer).map_err(LogError::Invalid)?;
         if !self.0.is_on.load(Ordering::Relaxed) || !target.logging.samples(entry.request_id) {
             counters.skipped.fetch_add(count as u64, Ordering::Relaxed);
             return Ok(false);
@@ -206,7 +207,12 @@ impl<T: Transport> Target<T> {
             inputs: view.inputs().iter().map(|input| input.name.clone()).collect(),
             values: view.columns().map(|column| column.name.clone()).collect(),
         };
-        let buffering = BufferOptions { bytes_max: usize::MAX, deadline: options.deadline, ..BufferOptions::default() };
+        let buffering = BufferOptions {
+            bytes_max: usize::MAX,
+            deadline: options.deadline,
+            limits_throttling: true,
+            ..BufferOptions::default()
+        };
         Ok(Self {
             layout: Layout::new(group.definition().clone(), &logging, &columns),
             buffer: Buffer::new(group.definition()),

@@ -40,11 +40,18 @@ pub struct BufferOptions {
     /// How long a request is retried: 30 s by default, up to 60 s. Waiting in the buffer or for a rate quota does not
     /// count.
     pub deadline: Duration,
+    /// Whether rows also fail once their partition has been throttled for as long as the deadline.
+    pub(crate) limits_throttling: bool,
 }
 
 impl Default for BufferOptions {
     fn default() -> Self {
-        Self { linger: Duration::from_millis(5), bytes_max: 32 << 20, deadline: Duration::from_secs(30) }
+        Self {
+            linger: Duration::from_millis(5),
+            bytes_max: 32 << 20,
+            deadline: Duration::from_secs(30),
+            limits_throttling: false,
+        }
     }
 }
 
@@ -120,7 +127,7 @@ impl<T: Transport> Group<T> {
         let buffer = Mutex::new(Buffer::new(self.definition(), self.partition_ranges()?, options));
         let shared =
             Arc::new(Shared { group: self.clone(), buffer, has_work: Notify::new(), progressed: Notify::new() });
-        stoa_env::spawn("row writer", Sender(shared.clone()).run(options.deadline));
+        stoa_env::spawn("row writer", Sender(shared.clone()).run(options));
         Ok(RowWriter { shared, features, order: Some(order).filter(|order| !order.is_sorted()) })
     }
 }
@@ -292,8 +299,8 @@ impl<T: Transport> Drop for Shared<T> {
 struct Sender<T: Transport>(Arc<Shared<T>>);
 
 impl<T: Transport> Sender<T> {
-    async fn run(self, deadline: Duration) {
-        let (shared, target) = (&*self.0, Target::new(self.0.group.clone(), deadline));
+    async fn run(self, options: BufferOptions) {
+        let (shared, target) = (&*self.0, Target::new(self.0.group.clone(), options));
         let (mut in_flight, mut reports) = (FuturesUnordered::new(), FuturesUnordered::new());
         let mut idle = BTreeMap::<_, Delivery<'_, T>>::new();
         loop {

@@ -9,6 +9,7 @@ import threading
 import time
 import weakref
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 from uuid import UUID
@@ -94,7 +95,8 @@ class Logger:
         """Logs an answer of the view. Returns whether it was buffered, and raises only for invalid arguments.
 
         request_id: decides whether the request is in the sample, and joins it with outcomes. It is stored as text.
-        predictions: one value for each row of the answer. For several prediction columns, a dict of them.
+        predictions: one value for each row of the answer. They go to the first prediction column; for
+            others, pass a dict.
         shown: the numbers of the rows to log, in the order in which they were shown. Default: all.
         model: the name of the model.
         keys: a value or None for each key column of the `entities` in the view's `logging`.
@@ -139,7 +141,7 @@ class Logger:
     def _adopt(self, sender: _Sender) -> None:
         self._senders = {**getattr(self, "_senders", {}), sender.process: sender}
         close_at_exit(sender)
-        weakref.finalize(self, sender.close_and_log).atexit = False
+        weakref.finalize(self, sender.close_in_background).atexit = False
 
     def _own_sender(self) -> _Sender:
         if self._sender.process != os.getpid():
@@ -172,7 +174,7 @@ class _Sender:
             for entry in self._waiting:
                 try:
                     _log(native, entry)
-                except InvalidInput as error:
+                except Exception as error:
                     self._drop(entry.rows(), str(error))
             self._native, self._waiting = None if self._is_closed else native, []
         self._is_ready.set()
@@ -221,9 +223,15 @@ class _Sender:
         forget_closed(self)
 
     def close_and_log(self) -> None:
-        # A finalizer must not switch greenlets, and no thread can start while the interpreter exits.
+        # No thread can start while the interpreter exits.
         if self.process == os.getpid():
             self.close(lambda call: call())
+
+    def close_in_background(self) -> None:
+        """For a logger that was not closed. If no thread can start, the exit hook closes it."""
+        if not self._is_closed:
+            with suppress(RuntimeError):
+                threading.Thread(target=self.close_and_log, name="stoa logger", daemon=True).start()
 
     def _keep(self, entry: _Entry) -> bool:
         if len(self._waiting) >= _WAITING_MAX:
@@ -264,10 +272,7 @@ def _log(native: _native.Logger, entry: _Entry) -> bool:
     if predictions is None:
         predictions = {}
     elif not isinstance(predictions, Mapping):
-        names = [name for name, _ in native.predictions()]
-        if len(names) != 1:
-            raise InvalidInput(f"pass the predictions as a dict; the view's `logging` has {', '.join(names) or 'none'}")
-        predictions = {names[0]: predictions}
+        predictions = {next((name for name, _ in native.predictions()), "prediction"): predictions}
     columns = [(name, _column(name, native.type_of(name), values)) for name, values in predictions.items()]
     keys = [(name, input_values(name, native.type_of(name) or "", [key])) for name, key in entry.keys.items()]
     return native.log(entry.answer._found, entry.request, columns, keys, entry.shown)

@@ -70,11 +70,19 @@ struct StoredEntry {
     bytes: u32,
     /// The total bytes of all earlier entries since this log was opened.
     before: u64,
+    /// The same for the entries with rows of offline-only feature groups. Only differences are meaningful.
+    appended_before: u64,
 }
 
 impl StoredEntry {
     fn end(&self) -> u64 {
         self.before + u64::from(self.bytes)
+    }
+
+    fn appended_end(&self) -> u64 {
+        let is_append =
+            matches!(&self.entry.payload, EntryPayload::Normal(of) if stoa_store::Command::is_append(&of.bytes));
+        self.appended_before + if is_append { self.bytes.into() } else { 0 }
     }
 }
 
@@ -186,6 +194,13 @@ impl GroupLog {
     /// The bytes of the entries after `index`, or of all entries for `None`.
     pub fn bytes_after(&self, index: Option<u64>) -> u64 {
         self.lock().bytes_after(index)
+    }
+
+    /// The bytes of those entries after `index` that have rows of offline-only feature groups.
+    pub(crate) fn appended_bytes_after(&self, index: u64) -> u64 {
+        let entries = &self.lock().entries;
+        let ends = entries.range(index + 1..).next().zip(entries.last_key_value());
+        ends.map_or(0, |((_, first), (_, last))| last.appended_end() - first.appended_before)
     }
 
     /// Bytes of all entries since this log was opened, including purged ones.
@@ -307,10 +322,11 @@ impl State {
         let index = entry.log_id.index;
         assert!(self.entries.last_key_value().is_none_or(|(last, _)| *last < index), "entries come in their order");
         let before = self.entries.last_key_value().map_or(self.purged_bytes, |(_, stored)| stored.end());
+        let appended_before = self.entries.last_key_value().map_or(0, |(_, stored)| stored.appended_end());
         self.entry_bytes += bytes as u64;
         self.memory.add(bytes as u64);
         self.tail = Some(entry.log_id);
-        self.entries.insert(index, StoredEntry { entry, bytes: bytes as u32, before });
+        self.entries.insert(index, StoredEntry { entry, bytes: bytes as u32, before, appended_before });
     }
 
     /// The bytes of the entries after `index`.

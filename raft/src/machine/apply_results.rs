@@ -48,10 +48,6 @@ struct State {
     /// In ascending order, each with a bit for every skipped write of the entry.
     skipped: VecDeque<(LogIndex, u64)>,
     retained_after: Option<LogIndex>,
-    /// The entries with rows of offline-only feature groups that this process has applied, each with the total size of
-    /// those before it.
-    appended: VecDeque<(LogIndex, u64)>,
-    appended_bytes: u64,
 }
 
 struct Saved {
@@ -81,18 +77,6 @@ impl ApplyResults {
             state.skipped.push_back((index, mask));
             state.enforce_limit();
         }
-    }
-
-    pub(crate) fn record_appended(&self, index: LogIndex, bytes: u64) {
-        let state = &mut *self.lock();
-        state.appended.push_back((index, state.appended_bytes));
-        state.appended_bytes += bytes;
-    }
-
-    pub(crate) fn appended_bytes_after(&self, after: LogIndex) -> u64 {
-        let state = self.lock();
-        let first = state.appended.get(state.appended.partition_point(|(index, _)| *index <= after));
-        first.map_or(0, |(_, before)| state.appended_bytes - before)
     }
 
     /// Forgets the results up to `through`, because the entries were purged or replaced by a snapshot.
@@ -168,7 +152,6 @@ impl ApplyResults {
 impl State {
     fn forget(&mut self, through: LogIndex) {
         self.after = self.after.max(through);
-        self.appended.drain(..self.appended.partition_point(|(index, _)| *index <= through));
         self.skipped.drain(..self.skipped.partition_point(|(index, _)| *index <= through));
     }
 

@@ -260,9 +260,6 @@ impl Machine for PartitionMachine {
         let before = self.partition.time_us();
         let outcome = self.partition.apply(index, &command);
         self.view.apply_results.record(index, &outcome);
-        if let Command::Append { .. } = command {
-            self.view.apply_results.record_appended(index, command.write_bytes() as u64);
-        }
         self.writers.record(&command, &outcome, &self.view);
         self.publish_time(before);
         self.respond(outcome)

@@ -134,10 +134,9 @@ impl Replica {
         self.log.bytes_after(Some(after.0))
     }
 
-    /// The part of [`Self::log_bytes_after`] that has rows of offline-only feature groups. Entries from before the
-    /// snapshot that this process started with do not count.
+    /// The part of [`Self::log_bytes_after`] that has rows of offline-only feature groups.
     pub fn appended_bytes_after(&self, after: LogIndex) -> u64 {
-        self.apply_results.appended_bytes_after(after)
+        self.log.appended_bytes_after(after.0)
     }
 
     /// The lowest index, not below `after`, that is followed by at most `bytes_max` bytes of log.

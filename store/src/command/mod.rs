@@ -250,6 +250,11 @@ impl Command {
         }
     }
 
+    /// Whether an encoded command is a [`Command::Append`].
+    pub fn is_append(entry: &[u8]) -> bool {
+        entry.starts_with(&[COMMAND_VERSION, KIND_APPEND])
+    }
+
     /// Names the feature group in a session's write that has no rows left. That needs cluster version 23.
     #[must_use]
     pub fn with_group(mut self, id: FeatureGroupId) -> Self {

@@ -10,11 +10,11 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use stoa_env::Transport;
+use stoa_env::{BootTime, Transport};
 use stoa_protocol::batch::Retarget;
 use stoa_protocol::{ErrorBody, ErrorCode, RowBatch};
 
-use super::FailedRows;
+use super::{BufferOptions, FailedRows};
 use crate::cluster::leader_call::as_query_error;
 use crate::error::WriteError;
 use crate::write::group_writer::rounds::as_outcome_unknown;
@@ -35,12 +35,15 @@ pub(super) struct Target<T: Transport> {
     opened: Arc<Group<T>>,
     current: Mutex<Arc<Group<T>>>,
     deadline: Duration,
+    limits_throttling: bool,
 }
 
 /// Sends the requests of one queue.
 pub(super) struct Delivery<'a, T: Transport> {
     target: &'a Target<T>,
     writer: Option<(Arc<Group<T>>, GroupWriter<T>)>,
+    /// Since when every request has been throttled.
+    throttled_since: Option<BootTime>,
 }
 
 struct Attempt {
@@ -50,9 +53,9 @@ struct Attempt {
 }
 
 impl<T: Transport> Target<T> {
-    pub fn new(group: Group<T>, deadline: Duration) -> Self {
+    pub fn new(group: Group<T>, BufferOptions { deadline, limits_throttling, .. }: BufferOptions) -> Self {
         let opened = Arc::new(group);
-        Self { current: Mutex::new(opened.clone()), opened, deadline }
+        Self { current: Mutex::new(opened.clone()), opened, deadline, limits_throttling }
     }
 
     pub fn current(&self) -> Arc<Group<T>> {
@@ -95,13 +98,14 @@ impl<T: Transport> Target<T> {
 
 impl<'a, T: Transport> Delivery<'a, T> {
     pub fn new(target: &'a Target<T>) -> Self {
-        Self { target, writer: None }
+        Self { target, writer: None, throttled_since: None }
     }
 
     /// Writes a batch, with retries, and returns the rows that failed.
     pub async fn send(&mut self, batch: &RowBatch) -> Vec<FailedRows> {
         let mut stack = vec![Attempt { rows: batch.clone(), restarts: 0, maybe_applied: false }];
         let (mut failed, mut stopped_by) = (Vec::new(), None);
+        let mut throttled_since = self.throttled_since.take();
         while let Some(Attempt { rows, restarts, maybe_applied }) = stack.pop() {
             let mut fail = |rows, error| {
                 failed.push(FailedRows { rows, error: if maybe_applied { as_outcome_unknown(error) } else { error } });
@@ -125,7 +129,7 @@ impl<'a, T: Transport> Delivery<'a, T> {
                     let all = Vec::from_iter(0..rows.rows() as u32);
                     let halves = all.rchunks(all.len().div_ceil(2)).filter_map(|half| rows.select(half));
                     stack.extend(halves.map(|half| again(half, restarts)));
-                } else if may_repeat && is_throttled(&error) {
+                } else if may_repeat && is_throttled(&error) && self.may_wait(&mut throttled_since) {
                     stoa_env::sleep(THROTTLE_PAUSE).await;
                     stack.push(again(rows, restarts));
                 } else if may_repeat && restarts < RESTARTS_MAX && self.restart(&group, &error).await {
@@ -138,6 +142,14 @@ impl<'a, T: Transport> Delivery<'a, T> {
             }
         }
         failed
+    }
+
+    /// Whether throttled rows are sent again. `since` is when the throttling began, if it has.
+    fn may_wait(&mut self, since: &mut Option<BootTime>) -> bool {
+        let now = self.target.opened.client().inner.shared.now();
+        let is_late = now.since(*since.get_or_insert(now)) > self.target.deadline && self.target.limits_throttling;
+        self.throttled_since = since.filter(|_| !is_late);
+        !is_late
     }
 
     /// Returns whether another attempt can succeed with a new session or a replacement of the feature group. Looks up

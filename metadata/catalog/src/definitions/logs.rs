@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use stoa_protocol::about::{About, DefinitionId, FullName, Subject};
+use stoa_protocol::about::{About, AboutFeature, DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::{Definition, GroupDefinition};
 use stoa_protocol::extension::options::OfflineOnly;
 use stoa_protocol::extension::{ExtensionMap, Extensions};
@@ -20,9 +20,6 @@ use crate::context::ApplyContext;
 use crate::definitions::log_columns::{HiddenKey, LogColumn};
 use crate::error::{bad_request, reject};
 use crate::state::{Catalog, KnownView, subject_of};
-
-/// Starts the tag of a column with values of personal features. The rest is the project that owns these.
-const PERSONAL_TAG: &str = "personal:";
 
 impl Catalog {
     /// The `logging` option of a view.
@@ -46,11 +43,11 @@ impl Catalog {
         }
     }
 
-    /// The projects whose personal features each column of a log has values of.
+    /// The projects whose personal features each column of a log has values of. They are its tags.
     pub(crate) fn logged_personal(&self, log: &FeatureGroup) -> impl Iterator<Item = (u16, &str)> {
         let columns = self.about(&subject_of(log)).into_iter().flat_map(|about| &about.features);
         let tags = columns.flat_map(|column| column.tags.iter().map(|tag| (&column.name, tag)));
-        tags.filter_map(|(name, tag)| Some((log.feature(name)?, tag.strip_prefix(PERSONAL_TAG)?)))
+        tags.filter_map(|(name, tag)| Some((log.feature(name)?, tag.as_str())))
     }
 
     /// Creates and updates logs after a user has applied `definitions` and deleted `deleted`.
@@ -123,6 +120,11 @@ impl Catalog {
     }
 
     fn check_not_an_edit(&self, before: &Self, id: &DefinitionId) -> Result<(), ErrorBody> {
+        if matches!(id, DefinitionId::Of(Subject::Entity(name)) if name == LOG_ENTITY)
+            && self.entity(LOG_ENTITY).is_some_and(|entity| *entity != log_entity())
+        {
+            return bad_request(format!("the entity name {LOG_ENTITY} is reserved for logs"));
+        }
         let DefinitionId::Of(subject @ Subject::Group(name)) = id else { return Ok(()) };
         let parts = [id.clone(), DefinitionId::About(subject.clone()), DefinitionId::History(name.clone())];
         let is_same = |id| self.definition(id) == before.definition(id) && self.has_same_extensions(before, id);
@@ -186,18 +188,19 @@ impl Catalog {
         }
     }
 
-    /// Gives the columns of a log the marks that their sources have now.
+    /// Adds the marks that the sources of a log's columns have now. None is removed, because the older rows of a column
+    /// may come from another definition of the view.
     fn mark_personal(&mut self, log: &FullName, columns: &[LogColumn]) {
         let Some(group) = self.log_named(log) else { return };
         let mut about = self.about(&subject_of(group)).cloned().unwrap_or_else(|| About::empty(subject_of(group)));
-        let names = BTreeSet::from_iter(columns.iter().map(|column| &column.feature.name));
-        about.features.retain(|marked| !names.contains(&marked.name));
         let positions = group.feature_positions();
         for LogColumn { feature, personal } in columns {
             if !personal.is_empty() && positions.contains_key(feature.name.as_str()) {
-                let mut marked = stoa_protocol::about::AboutFeature::personal(&feature.name);
-                marked.tags.extend(personal.iter().map(|project| format!("{PERSONAL_TAG}{project}")));
-                about.features.push(marked);
+                let earlier = about.features.extract_if(.., |marked| marked.name == feature.name);
+                let owners = BTreeSet::from_iter(earlier.flat_map(|marked| marked.tags).chain(personal.clone()));
+                about
+                    .features
+                    .push(AboutFeature { tags: Vec::from_iter(owners), ..AboutFeature::personal(&feature.name) });
             }
         }
         about.features.sort_by(|one, other| one.name.cmp(&other.name));

@@ -165,9 +165,19 @@ impl ChangeStreams {
         trim(&mut preferred, bytes_max, &Retention::new());
         trim(&mut retention, bytes_max, &preferred);
         let retained_after = |partition| retention.get(&partition).map(|(_, after)| *after);
-        self.spool_before(retained_after).await;
+        let unsaved = self.spool_before(retained_after).await;
+        // Rows that are only in the log stay there, unless the node needs all of its space.
+        for (partition, after) in unsaved.into_iter().filter(|_| bytes_max > 0) {
+            retention.entry(partition).and_modify(|(_, retained)| *retained = after);
+        }
+        let retained_after = |partition| retention.get(&partition).map(|(_, after)| *after);
         hosted.iter().for_each(|hosted| hosted.replica.retain_log(retained_after(hosted.replica.partition())));
         self.measure_room(&state);
+    }
+
+    /// Whether the last position that a consumer has told this process is of this generation.
+    pub(super) fn is_at_generation(&self, consumer: &Consumer, id: FeatureGroupId) -> bool {
+        lock(&self.consumers.acknowledged).get(&consumer.id).is_some_and(|position| position.group == id)
     }
 
     /// Whether a consumer has told this process that it has a partition's changes through an index.

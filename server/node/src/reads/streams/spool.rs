@@ -7,8 +7,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Mutex;
+use std::time::Duration;
 
-use stoa_env::{BoxedDisk, Disk};
+use stoa_env::{BootTime, BoxedDisk, Disk};
 use stoa_protocol::change_stream::LogRange;
 use stoa_protocol::{FeatureGroupId, LogIndex, PartitionId, Wire};
 
@@ -18,6 +19,7 @@ const PREFIX: &str = "spool-";
 const MAGIC: &[u8; 8] = b"STOASPL1";
 /// A file has one response of a change stream, whose last batch can exceed the limit of a response.
 const FILE_BYTES_MAX: usize = 16 << 20;
+const WARNING_PAUSE: Duration = Duration::from_secs(60);
 
 /// The changes of one feature group in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,13 +59,26 @@ pub(super) struct Spool {
     disk: BoxedDisk,
     segments: Mutex<BTreeSet<Segment>>,
     is_listed: tokio::sync::OnceCell<()>,
+    warned_at: Mutex<Option<BootTime>>,
     /// Held from choosing the batches of a file until it is written, so that a purge misses none.
     pub writing: tokio::sync::Mutex<()>,
 }
 
 impl Spool {
     pub fn new(disk: BoxedDisk) -> Self {
-        Self { disk, segments: Mutex::default(), is_listed: Default::default(), writing: Default::default() }
+        Self {
+            disk,
+            segments: Mutex::default(),
+            is_listed: Default::default(),
+            warned_at: Mutex::default(),
+            writing: Default::default(),
+        }
+    }
+
+    /// True at most once a minute.
+    pub fn is_warning_due(&self, now: BootTime) -> bool {
+        let mut last = lock(&self.warned_at);
+        last.is_none_or(|at| now.since(at) >= WARNING_PAUSE).then(|| *last = Some(now)).is_some()
     }
 
     /// Finds the files of the last process, once. Call it before any other method whose result must be complete.

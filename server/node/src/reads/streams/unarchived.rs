@@ -3,13 +3,13 @@
 //! Those rows are only in the log, which other writes can fill. Before entries leave the log, their unarchived batches
 //! are therefore copied to the [spool](super::spool). Writers wait once their budget is used up, which bounds both.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use stoa_protocol::change_stream::{
     ChangesAnswer, ChangesRequest, Consumer, LogRange, PartitionChanges, RETAINED_BYTES_MAX,
 };
-use stoa_protocol::{FeatureGroup, LogIndex, PartitionId};
+use stoa_protocol::{FeatureGroup, FeatureGroupId, LogIndex, PartitionId};
 use stoa_raft::ChangeScan;
 use stoa_raft::metadata::ClusterMetadata;
 
@@ -28,35 +28,72 @@ const LOG_EIGHTHS: u64 = 3;
 
 impl ChangeStreams {
     /// Copies unarchived batches to the spool, in each partition whose log is about to be compacted through the index
-    /// that `compacted` returns.
-    pub(crate) async fn spool_before(&self, compacted: impl Fn(PartitionId) -> Option<LogIndex>) {
-        let state = self.ctx.state();
-        let spool = async {
-            let (_writing, marks) = (self.spool.writing.lock().await, state.log_marks());
-            self.spool.open().await?;
-            for (consumer, group) in offline_archivers(&state) {
-                // No budget limits the writes of a feature group that is online again.
-                let files = self.spool.all().into_iter().filter(|segment| segment.stream.group == group.id);
-                if !state.catalog.is_offline(group) && files.map(|of| of.bytes).sum::<u64>() > RETAINED_BYTES_MAX {
-                    continue;
-                }
-                for (partition, (hosted, after)) in self.unacknowledged(&state, &marks, consumer) {
+    /// that `compacted` returns. Where that fails, it returns the index after which the log has the only copy.
+    pub(crate) async fn spool_before(
+        &self,
+        compacted: impl Fn(PartitionId) -> Option<LogIndex>,
+    ) -> BTreeMap<PartitionId, LogIndex> {
+        let (state, mut unsaved) = (self.ctx.state(), BTreeMap::new());
+        if offline_archivers(&state).next().is_none() {
+            return unsaved;
+        }
+        let (_writing, marks) = (self.spool.writing.lock().await, state.log_marks());
+        for (consumer, current) in offline_archivers(&state) {
+            // No budget limits the writes of a feature group that is online again.
+            let files = self.spool.all().into_iter().filter(|segment| segment.stream.group == current.id);
+            if !state.catalog.is_offline(current) && files.map(|of| of.bytes).sum::<u64>() > RETAINED_BYTES_MAX {
+                continue;
+            }
+            let generations = self.unarchived_generations(&state, consumer, current);
+            for (partition, (hosted, after)) in self.unacknowledged(&state, &marks, consumer) {
+                let after = after.max(hosted.replica.changes_begin());
+                let Some(through) = compacted(partition).filter(|through| *through > after) else { continue };
+                for group in &generations {
                     let stream = stream_of(&state, group, partition);
-                    let after = self.spool.after(stream, after).last().map_or(after, |last| last.through);
-                    let after = after.max(hosted.replica.changes_begin());
-                    if compacted(partition) > Some(after) {
-                        self.spool_log(&hosted, (group, stream), after).await?;
+                    let saved = || self.spool.after(stream, after).last().map_or(after, |last| last.through);
+                    let spool = async {
+                        self.spool.open().await?;
+                        if saved() < through { self.spool_log(&hosted, (group, stream), saved()).await } else { Ok(()) }
+                    };
+                    let result = Box::pin(spool).await;
+                    if saved() < through.min(hosted.view.reader().applied()) {
+                        unsaved.entry(partition).and_modify(|least| *least = saved().min(*least)).or_insert(saved());
+                    }
+                    if let Err(error) = result
+                        && self.spool.is_warning_due(self.ctx.now())
+                    {
+                        let group = group.full_name();
+                        tracing::warn!(group, %error, "cannot save unarchived rows, so their history may get a gap");
                     }
                 }
             }
-            io::Result::Ok(())
-        };
-        if offline_archivers(&state).next().is_some()
-            && let Err(error) = Box::pin(spool).await
-            && !self.ctx.env.wal.stats().full
-        {
-            tracing::warn!(%error, "cannot save unarchived rows; their history gets a gap unless another replica can");
         }
+        unsaved
+    }
+
+    /// Whether a partition has rows of an offline-only feature group that are not archived.
+    pub(crate) fn has_unarchived_rows(&self, state: &ClusterMetadata, partition: PartitionId) -> bool {
+        let marks = state.log_marks();
+        offline_archivers(state).any(|(consumer, current)| {
+            let mut backlog = self.unacknowledged(state, &marks, consumer);
+            backlog.retain(|id, _| *id == partition);
+            let generations = self.unarchived_generations(state, consumer, current);
+            generations.iter().any(|group| self.unarchived_bytes(state, group, backlog.clone()) > 0)
+        })
+    }
+
+    /// The current generation, and the retired ones unless the archiver is known to be past them.
+    fn unarchived_generations(
+        &self,
+        state: &ClusterMetadata,
+        archiver: &Consumer,
+        current: &FeatureGroup,
+    ) -> Vec<FeatureGroup> {
+        let generations =
+            state.catalog.generations(current.id).filter(|_| !self.is_at_generation(archiver, current.id));
+        let retired = BTreeSet::from_iter(generations.iter().flat_map(|of| &of.switches).map(|switch| switch.from));
+        let retired = retired.into_iter().filter(|id| *id != current.id).filter_map(|id| generation(state, id));
+        retired.chain([current.clone()]).collect()
     }
 
     /// Removes the files that no archiver needs.
@@ -74,10 +111,8 @@ impl ChangeStreams {
         self.trim_spool(&state).await?;
         for segment in self.spool.all().iter().filter(|segment| segment.bytes > 0) {
             let Some(mut range) = self.spool.read(segment).await? else { continue };
-            match state.catalog.stored_group(segment.stream.group) {
-                Some(known) if remove_erased(&state, &known.group, &mut range) => {
-                    self.spool.write(segment, &range).await?
-                }
+            match generation(&state, segment.stream.group) {
+                Some(group) if remove_erased(&state, &group, &mut range) => self.spool.write(segment, &range).await?,
                 Some(_) => {}
                 None => self.spool.remove(segment).await?,
             }
@@ -199,8 +234,8 @@ impl ChangeStreams {
 
     fn is_needed(&self, state: &ClusterMetadata, Segment { stream, through, .. }: &Segment) -> bool {
         // A node that has lost its copy of the metadata knows no feature groups at first.
-        let Some(known) = state.catalog.stored_group(stream.group) else { return !state.was_dropped(stream.group) };
         let current = state.catalog.current_generation(stream.group);
+        let Some(known) = state.catalog.group(current) else { return !state.was_dropped(stream.group) };
         let archiver = state.consumers_of(current).find(|consumer| is_archiver(state, consumer));
         stream.incarnation >= stream_of(state, &known.group, stream.partition).incarnation
             && archiver.is_some_and(|archiver| !self.has_acknowledged(state, archiver, stream.partition, *through))
@@ -212,6 +247,11 @@ fn offline_archivers(state: &ClusterMetadata) -> impl Iterator<Item = (&Consumer
     let archivers = state.followers.iter().filter(|consumer| is_archiver(state, consumer));
     let groups = archivers.filter_map(|consumer| Some((consumer, &state.catalog.group(consumer.group)?.group)));
     groups.filter(|(_, group)| state.unserved(group).is_some())
+}
+
+fn generation(state: &ClusterMetadata, id: FeatureGroupId) -> Option<FeatureGroup> {
+    let stored = state.catalog.stored_group(id).map(|known| known.group.clone());
+    stored.or_else(|| Some(state.catalog.discarded(id)?.0))
 }
 
 fn stream_of(state: &ClusterMetadata, group: &FeatureGroup, partition: PartitionId) -> Stream {
