@@ -15,6 +15,7 @@ import stoa
 from documents import CUSTOMER, SUMS, WIDE, ago, group, project, table, view
 from node_processes import stop
 from recovery_cluster import Cluster
+from stoa.offline._tables.segments import Segments
 from stoa.offline._tables.storage import Storage
 from stoa.offline._tables.table import Table
 from testbed import Testbed
@@ -374,7 +375,8 @@ def test_kafka_records_count_once_while_a_group_goes_offline_and_online(cluster:
     wait_for_sources()
     assert (trained(cluster), trained(cluster, BUYS)) == ([2] * 3, [[2, 3]] * 3)
     stored = Table(Storage(cluster.client().group(FULL).history.location))
-    assert sum(file.rows for file in stored.files) == 6, "the source has kept its checkpoints"
+    later = (part.filter(Segments(stored.state).streamed(1).expression()) for part in stored.read_all(stored.files))
+    assert {n for part in later for n in part["n"].to_pylist()} == {2}, "the source has kept its checkpoints"
     assert "drop its sources first" in cluster.run("rollback", FULL, "--to", ago(1), "--yes").output
 
     remedies = go_online(cluster, NAME), go_online(cluster, BUYS, aggregates=SUMS)
