@@ -347,7 +347,7 @@ def test_a_mirror_stores_nothing_and_a_move_loses_no_row_silently(
     if archiver_is == "running":
         assert trained(member) == [10, 20, 30]
     else:
-        assert "has a gap" in trained(member)
+        until(lambda: trained(member), lambda found: "has a gap" in found)
         assert trained(member, accept_gaps=True) == [10, None, 30]
 
 
