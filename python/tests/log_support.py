@@ -22,8 +22,9 @@ def post(client, path, body, key=None):
 
 
 def send(client, log, at=None, key=None, **requests):
-    """Writes one row for each request ID, with the given columns."""
-    common = {"log_position": 0, "log_time": (at or ago(hours=1)).isoformat()}
+    """Writes one row for each request ID, with the given columns. The others are null."""
+    common = {name: None for columns in requests.values() for name in columns}
+    common |= {"log_position": 0, "log_time": (at or ago(hours=1)).isoformat()}
     rows = [{"request_id": request, **common, **columns} for request, columns in requests.items()]
     return post(client, f"groups/{log}/write", {"rows": rows}, key)
 
