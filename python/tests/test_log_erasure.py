@@ -11,13 +11,14 @@ import pytest
 import stoa
 from local_nodes import Nodes
 from log_support import logged, post, readable, stored
+from offline_support import DAY_US, append
 from stoa import Entity, Feature, FeatureGroup, FeatureView, Logging, Lookup, Role, ViewFeature
 from stoa.offline._archive.retention import apply_retention
-from stoa.offline._tables.storage import Storage
-from stoa.offline._tables.table import Table
+from stoa.offline._erasure.forget import Erasure, erase
 from support import command, eventually
 from test_erasure_status import waits
 from test_forget import KEY, ago, archive, files_with, start
+from test_history_switches import fixture_table
 from test_pending_erasures import key_of, reader_of
 
 ITEM = Entity("item", keys={"item_id": "Int64"})
@@ -274,23 +275,23 @@ def test_a_restored_cluster_continues_the_log_and_erases_its_earlier_rows(here, 
     assert readable(second, log, wait=False) == ["after", "new", "two"]
 
 
-def test_retention_removes_every_old_row_and_reads_only_the_files_that_span_the_cutoff(cluster, monkeypatch):
-    _, log = item_view(cluster, "old")
-    for name, days in {"ancient": 200, "recent": 0}.items():
-        logged(cluster, log, ago(days=days, hours=1), **{name: {}})
-    middle = ago(days=100).replace(day=15)
-    for name, day in {"before": 14, "cutoff": 15, "after": 16}.items():
-        logged(cluster, log, middle.replace(day=day), **{name: {}})
-    table = Table(Storage(location(cluster, log)))
+@pytest.mark.parametrize(("excluded", "kept"), [([], ["neither"]), (["pet"], ["neither", "pet"])])
+def test_a_table_in_format_5_says_which_columns_hold_keys(here, excluded, kept):
+    table = fixture_table(5)
+    erase(table, Erasure({"id": "Int32"}, [[5]], [1], 0, excluded))
+    assert stored(table.storage.uri) == kept
     assert json.loads(table.state.to_json())["format"] == 5
-    months, read = set(), table.read
-    monkeypatch.setattr(table, "read", lambda file: months.add(file.month) or read(file))
-    now_us = int(ago(seconds=0).timestamp()) * 10**6
-    apply_retention(table, now_us - int(middle.timestamp()) * 10**6 - middle.microsecond, now_us)
-    assert stored(table.storage.uri) == readable(cluster, log) == ["after", "cutoff", "recent"]
-    assert months <= {f"{middle:%Y-%m}"}
-    with pytest.raises(stoa.InvalidInput, match="retention has removed"):
-        readable(cluster, log, start=ago(days=300))
+
+
+def test_retention_removes_every_old_row_and_reads_only_the_files_that_span_the_cutoff(here, monkeypatch):
+    table = fixture_table(5)
+    for days in ([44, 45, 46], [100]):
+        append(table, [{"request_id": str(day), "log_position": 0, "_event_time": day * DAY_US} for day in days])
+    months, read = [], table.read
+    monkeypatch.setattr(table, "read", lambda file: months.append(file.month) or read(file))
+    apply_retention(table, 60 * DAY_US, 105 * DAY_US)
+    assert (stored(table.storage.uri), months) == (["100", "45", "46"], ["1970-02"])
+    assert table.state.retained_from_us == 45 * DAY_US
 
 
 @pytest.mark.full
@@ -302,3 +303,6 @@ def test_the_archiver_applies_the_retention_of_the_setting(here, request):
     logged(client, log, ago(days=29), new={})
     archive(client, here / "history")
     assert stored(here / "history/p/rank_log_v1") == ["new"]
+    assert readable(client, log, wait=False) == ["new"]
+    with pytest.raises(stoa.InvalidInput, match="retention has removed"):
+        readable(client, log, start=ago(days=40), wait=False)
