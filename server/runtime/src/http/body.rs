@@ -70,6 +70,10 @@ impl<S: Sync> FromRequest<S> for RequestBody {
 }
 
 impl RequestBody {
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     pub async fn text(&self) -> Result<&str, Problem> {
         self.context.admit(Work::cpu(SCAN_NS * self.bytes.len())).await?;
         let text = std::str::from_utf8(&self.bytes)

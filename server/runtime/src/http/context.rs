@@ -146,7 +146,12 @@ impl RequestContext {
     pub fn tenant(&self) -> Result<&Tenant, Problem> {
         let node = self.server.node()?;
         Ok(self.tenant.get_or_init(|| match self.identity.get() {
-            Some(Ok(identity)) => node.host().gate().tenant(&node.state().catalog, &identity.who, self.project()),
+            Some(Ok(identity)) => {
+                let tenant = node.host().gate().tenant(&node.state().catalog, &identity.who, self.project());
+                // Logging must take nothing from the project's reads.
+                let is_logging = self.route.get().is_some_and(|route| route.as_str().ends_with("{name}/log"));
+                if is_logging { tenant.of_logs() } else { tenant }
+            }
             _ => node.host().gate().unauthenticated_tenant(),
         }))
     }

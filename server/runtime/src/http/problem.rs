@@ -11,7 +11,7 @@ pub(super) const PROBLEM_JSON: &str = "application/problem+json";
 
 #[derive(Debug, Clone)]
 pub(super) struct Problem {
-    status: StatusCode,
+    pub status: StatusCode,
     pub error: ErrorBody,
     pub may_have_written: Option<bool>,
 }
@@ -33,7 +33,7 @@ pub(super) struct ProblemDetails {
     number: u16,
     /// How long to wait before retrying, or 0 if unknown.
     retry_after_ms: u32,
-    /// For a write or delete: whether any of its rows were, or may still be, applied. Unknown if absent.
+    /// For a write, delete or log request: whether any of its rows were, or may still be, applied. Unknown if absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     may_have_written: Option<bool>,
 }

@@ -43,6 +43,8 @@ pub(in crate::http) enum Permission {
     Authenticated,
     /// Reading the view in the path.
     ReadView,
+    /// Logging answers of the view in the path, which its readers may do.
+    LogView,
     /// Reading a feature of the feature group in the path.
     ReadGroup,
     /// Writing the feature group in the path.
@@ -106,7 +108,7 @@ fn with_admission(handler: MethodRouter<Arc<ServerState>>, policy: Policy) -> Me
 async fn admit(State(Policy(permission, cost)): State<Policy>, request: Request) -> Result<Request, Response> {
     let (mut parts, body) = request.into_parts();
     let context = RequestContext::of(&parts.extensions).clone();
-    if permission == Permission::WriteGroup {
+    if matches!(permission, Permission::WriteGroup | Permission::LogView) {
         context.set_may_have_written(Some(false));
     }
     if permission != Permission::Public {
@@ -149,7 +151,7 @@ async fn authorize(permission: Permission, parts: &mut Parts) -> Result<(), Prob
         caller.check("Http", Err(error))
     };
     match permission {
-        Permission::ReadView => caller.open_view(&path).await.map(drop),
+        Permission::ReadView | Permission::LogView => caller.open_view(&path).await.map(drop),
         Permission::ReadGroup => caller.open_group(&path).await.map(drop),
         Permission::WriteGroup => caller.writable_group(&path).await.map(drop),
         Permission::InProject(role) if !has_role(&path.project, role) => {

@@ -13,6 +13,7 @@ use utoipa::ToSchema;
 
 use super::ApiResult;
 use super::aggregates::{Aggregate, EventId};
+use super::logging::LoggingSetting;
 use super::lookup::NamePath;
 use super::remote::cluster_of;
 use crate::http::auth::ApiCaller;
@@ -36,6 +37,10 @@ pub struct Description {
     inputs: Vec<Key>,
     /// The view's on-demand features.
     on_demand: Vec<OnDemandFeature>,
+    /// The view's `logging`, if it is on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    logging: Option<LoggingSetting>,
     owner: String,
     tags: Vec<String>,
     /// The features whose drift is not reported as a problem.
@@ -80,6 +85,10 @@ pub struct Key {
 }
 
 impl Key {
+    pub fn of_feature(feature: &stoa_protocol::Feature) -> Self {
+        Self { name: feature.name.clone(), r#type: feature.ty.to_string() }
+    }
+
     pub fn all(keys: &[KeyColumn]) -> Vec<Self> {
         keys.iter().map(|key| Self { name: key.name.clone(), r#type: key.ty.to_string() }).collect()
     }
@@ -194,6 +203,7 @@ pub(super) async fn get_view(caller: ApiCaller, UrlPath(path): UrlPath<NamePath>
         inputs: view.inputs().iter().map(|of| Key { name: of.name.clone(), r#type: of.ty.to_string() }).collect(),
         unserved: state.catalog.check_granted(&found.view).and_then(|()| is_served()).err().map(|error| error.message),
         on_demand: view.on_demand().map(OnDemandFeature::all).unwrap_or_default(),
+        logging: LoggingSetting::of(&state.catalog, &path.full()?, &view),
         keys: Key::all(&found.view.keys),
         description: found.view.description,
         ..annotations(&state.catalog, &caller.who, Subject::View(path.full()?))

@@ -20,6 +20,10 @@ pub enum Layout {
 pub struct ReadAnswer<'a> {
     /// True if no value is `unavailable`.
     complete: bool,
+    /// If the view has `logging`: when the read began, in microseconds since 1970. It is also the value of `now()`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    time_us: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     rows: Option<Vec<AnswerRow<'a>>>,
@@ -61,9 +65,9 @@ struct AnswerGroup<'a> {
 }
 
 /// The status of a value. An `expired` or `stale` value may still be included.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema, Clone, Copy)]
 #[serde(rename_all = "snake_case")]
-enum Status {
+pub enum Status {
     Present,
     Null,
     NotFound,
@@ -73,7 +77,7 @@ enum Status {
 }
 
 impl<'a> ReadAnswer<'a> {
-    pub fn new(answer: &'a ViewAnswer, layout: Layout) -> Self {
+    pub fn new(answer: &'a ViewAnswer, layout: Layout, time_us: Option<i64>) -> Self {
         let count = answer.rows();
         let row = |row| AnswerRow { values: Slice::Row(answer, row, cell), status: Slice::Row(answer, row, status) };
         let column = |of: Column<'a>| AnswerColumn {
@@ -90,6 +94,7 @@ impl<'a> ReadAnswer<'a> {
         };
         Self {
             complete: answer.is_complete(),
+            time_us,
             rows: (layout == Layout::Rows).then(|| (0..count).map(row).collect()),
             columns: (layout == Layout::Columns).then(|| answer.columns().map(column).collect()),
             groups: answer.groups().enumerate().map(group).collect(),

@@ -55,6 +55,8 @@ pub struct OpenView {
     /// The encoded Arrow schema, which starts each Arrow response.
     pub schema: OnceLock<Vec<u8>>,
     pub deprecation: Option<DeprecationHeaders>,
+    /// Whether the view has `logging`.
+    pub is_logged: bool,
     /// Whether it is a view of a member's catalog, with that cluster's IDs.
     is_forwarded: bool,
 }
@@ -116,7 +118,9 @@ impl ApiCaller {
             return Ok(open.clone());
         }
         let open = Box::pin(self.open_anywhere(path)).await?;
-        let open = Arc::new(OpenView { deprecation: self.deprecation(&Subject::View(path.full()?)), ..open });
+        let is_logged = self.node().state().catalog.logging(&path.full()?).is_some();
+        let open =
+            Arc::new(OpenView { deprecation: self.deprecation(&Subject::View(path.full()?)), is_logged, ..open });
         let mut all = lock(self.views.0.local());
         if all.len() >= CACHED_VIEWS_MAX {
             all.clear();
@@ -152,7 +156,7 @@ impl ApiCaller {
                 format!("the view has not propagated to cluster {member} yet"),
             ));
         }
-        Ok(OpenView { size: RowSize::of(&view), view, schema: OnceLock::new(), deprecation: None, is_forwarded: true })
+        Ok(OpenView { size: RowSize::of(&view), view, is_forwarded: true, ..local })
     }
 
     /// Builds a temporary view of the group's features that the caller may read. It is not in the catalog, so nodes
@@ -192,5 +196,12 @@ impl ApiCaller {
 
 fn open(client: &Client<ProxyTransport>, definition: &Tagged<ViewAnswer>) -> Result<OpenView, Problem> {
     let view = client.view_from(definition)?;
-    Ok(OpenView { size: RowSize::of(&view), view, schema: OnceLock::new(), deprecation: None, is_forwarded: false })
+    Ok(OpenView {
+        size: RowSize::of(&view),
+        view,
+        schema: OnceLock::new(),
+        deprecation: None,
+        is_logged: false,
+        is_forwarded: false,
+    })
 }

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `read.rs`, `write.rs` | Reads, writes and deletes |
 //! | `read_size.rs`, `write_plan.rs` | Their estimated memory and CPU time; the pieces of a large write |
+//! | `logging/` | Adds served answers to the log of their view |
 //! | `lookup.rs` | Finds and opens feature groups and views by name |
 //! | `parse.rs` | Parse keys, values and request inputs from JSON |
 //! | `json.rs`, `arrow.rs` | Encode read responses |
@@ -33,6 +34,7 @@ mod endpoints;
 mod erasures;
 mod federation;
 mod json;
+mod logging;
 pub(super) mod lookup;
 mod memory;
 mod nodes;
@@ -64,10 +66,13 @@ type ApiResult<V> = Result<axum::Json<V>, Problem>;
 /// Every operation, with its permission and the class of its cost.
 pub(super) fn routes(routes: Routes) -> Routes {
     use Cost::{Catalog, Change, Inspection, Lookup, Rows};
-    use Permission::{Authenticated, InProject, Optional, OwnAnyProject, Public, ReadGroup, ReadView, WriteGroup};
+    use Permission::{
+        Authenticated, InProject, LogView, Optional, OwnAnyProject, Public, ReadGroup, ReadView, WriteGroup,
+    };
     let all = [
         (routes!(read::read_view), ReadView, Rows),
         (routes!(read::read_row), ReadView, Rows),
+        (routes!(logging::log_answers), LogView, Rows),
         (routes!(read::read_group), ReadGroup, Rows),
         (routes!(write::write_rows), WriteGroup, Rows),
         (routes!(write::delete_rows), WriteGroup, Rows),

@@ -271,22 +271,31 @@ pub type Inputs = BTreeMap<String, Box<RawValue>>;
 /// Parses the inputs and adds them to `rows`. The read reports those that are missing.
 pub(super) fn set_inputs(rows: &mut Rows, wanted: &[RequestInput], given: &Inputs) -> Result<(), Problem> {
     for (name, json) in given {
-        let ty = find_input(wanted, name)?.ty;
-        let is_list_of_values = |items: &Vec<&RawValue>| match (ty, items.first()) {
-            (FeatureType::Array(_), None) => false,
-            (FeatureType::Array(_) | FeatureType::FixedArray { .. }, Some(first)) => {
-                first.get().starts_with('[') || first.get() == "null"
-            }
-            _ => true,
-        };
-        let items = serde_json::from_str(json.get()).ok().filter(is_list_of_values).unwrap_or_else(|| vec![&**json]);
-        if items.len() > rows.len().max(1) {
-            return Err(Problem::invalid(format!("input {name} has {} values for {} rows", items.len(), rows.len())));
-        }
-        let values = items.iter().enumerate().map(|(row, item)| value(row, name, (ty, None), item));
-        rows.set_input(name, values.collect::<Result<Vec<_>, _>>()?);
+        let parsed = values(("input", name), find_input(wanted, name)?.ty, json, rows.len())?;
+        rows.set_input(name, parsed);
     }
     Ok(())
+}
+
+/// Parses a list with up to one value per row, or a single value. `what` is the kind of column.
+pub(super) fn values(
+    (what, name): (&str, &str),
+    ty: FeatureType,
+    json: &RawValue,
+    rows: usize,
+) -> Result<Vec<Value>, Problem> {
+    let is_list_of_values = |items: &Vec<&RawValue>| match (ty, items.first()) {
+        (FeatureType::Array(_), None) => false,
+        (FeatureType::Array(_) | FeatureType::FixedArray { .. }, Some(first)) => {
+            first.get().starts_with('[') || first.get() == "null"
+        }
+        _ => true,
+    };
+    let items = serde_json::from_str(json.get()).ok().filter(is_list_of_values).unwrap_or_else(|| vec![json]);
+    if items.len() > rows.max(1) {
+        return Err(Problem::invalid(format!("{what} {name} has {} values for {rows} rows", items.len())));
+    }
+    items.iter().enumerate().map(|(row, item)| value(row, name, (ty, None), item)).collect()
 }
 
 #[cfg(test)]

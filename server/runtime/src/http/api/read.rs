@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::value::to_raw_value;
 use stoa_client::plan::{GroupPlan, ViewPlan};
 use stoa_client::{ConfirmBy, OnStale, ReadLevel, ReadOptions, Rows, ValueStatus, ViewAnswer};
+use stoa_env::{Clock, RealClock};
 use stoa_protocol::ErrorCode;
 use stoa_protocol::limits::READ_ROWS_MAX;
 use utoipa::ToSchema;
@@ -33,6 +34,8 @@ pub const VALUES_MAX: usize = 2 << 20;
 const FETCHED_VALUES_MAX: usize = 16 << 20;
 /// The total size of strings and lists in one response. A repeated key is fetched once, but its row is sent every time.
 const VARIABLE_BYTES_MAX: usize = 32 << 20;
+/// The header of an Arrow response that stands for `time_us`.
+const READ_TIME: &str = "stoa-read-time-us";
 
 /// The rows to read (up to 4,096), specified by `keys` or `rows`. Every key column is required. A key may be null: the
 /// feature groups that need it are `not_found`, and the others are read.
@@ -42,13 +45,13 @@ const VARIABLE_BYTES_MAX: usize = 32 << 20;
 pub struct ReadRequest {
     /// For each key column, a list with one value per row, or a single value for all rows.
     #[schema(value_type = Option<BTreeMap<String, Value>>)]
-    keys: Option<Keys>,
+    pub(super) keys: Option<Keys>,
     /// One object of key columns per row.
     #[schema(value_type = Option<Vec<BTreeMap<String, Value>>>)]
-    rows: Option<Vec<Keys>>,
+    pub(super) rows: Option<Vec<Keys>>,
     /// For each request input of the view, a list with one value per row, or a single value for all rows.
     #[schema(value_type = Option<BTreeMap<String, Value>>)]
-    inputs: Option<Inputs>,
+    pub(super) inputs: Option<Inputs>,
     #[serde(default)]
     layout: Layout,
     /// Whether the response must reflect all writes acknowledged before the request. Otherwise the nearest replica
@@ -197,6 +200,10 @@ async fn read(
     };
     let (deadline, at_least) =
         (context.time_left(DEADLINE_DEFAULT)?, decode_token("at_least", request.at_least.as_deref())?);
+    let time_us = open.is_logged.then(|| RealClock.wall().0);
+    if let Some(now_us) = time_us.filter(|_| open.view.on_demand().is_some()) {
+        rows.set_now(now_us);
+    }
     let answer = caller.get(open, &rows, &ReadOptions { deadline, at_least, level, ..ReadOptions::default() }).await?;
     check_throttled(&answer, plan, &rows)?;
     context.allow_late_response();
@@ -210,11 +217,15 @@ async fn read(
     context.admit(work).await?;
     Ok(match headers.format {
         ResponseFormat::Json => ResponseWriter::new(context, size.bytes, usize::MAX)
-            .json(&ReadAnswer::new(&answer, request.layout))?
+            .json(&ReadAnswer::new(&answer, request.layout, time_us))?
             .expect("every value has a JSON encoding"),
         ResponseFormat::Arrow => {
-            ([(header::CONTENT_TYPE, HeaderValue::from_static(ARROW))], arrow::stream(plan, &open.schema, &answer))
-                .into_response()
+            let stream = arrow::stream(plan, &open.schema, &answer);
+            let mut response = ([(header::CONTENT_TYPE, HeaderValue::from_static(ARROW))], stream).into_response();
+            if let Some(time_us) = time_us {
+                response.headers_mut().insert(READ_TIME, HeaderValue::from(time_us));
+            }
+            response
         }
     })
 }

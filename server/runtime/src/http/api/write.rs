@@ -76,8 +76,8 @@ pub struct Written {
     warnings: Option<Vec<CheckResult>>,
 }
 
-/// The extractors of a write or delete, with errors that let a client try another node.
-pub(super) struct Input(ApiCaller, NamePath, RequestBody);
+/// The extractors of a write, delete or log request, with errors that let a client try another node.
+pub(super) struct Input(pub ApiCaller, pub NamePath, pub RequestBody);
 
 impl<S: Send + Sync> FromRequest<S> for Input {
     type Rejection = Problem;

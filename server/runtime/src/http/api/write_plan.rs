@@ -78,6 +78,16 @@ impl WritePlan {
         Work::cpu(self.build(piece).cpu_ns + self.checks * (piece.memory / 16 + 100 * piece.rows.len()))
     }
 
+    /// The empty builders of all partitions.
+    pub fn builders(&self) -> Work {
+        Work::memory(BUILDER_COLUMN_BYTES * self.features * self.partitions)
+    }
+
+    /// The memory of a row with this many values and array items, and this encoded size.
+    pub fn parsed_row_memory(values: usize, bytes: usize) -> usize {
+        ROW_BYTES + size_of::<Value>() * values + (COPIES + 1) * bytes
+    }
+
     /// `index` is the row's position in its piece.
     fn row_memory(&self, length: usize, index: usize) -> usize {
         let items = if self.has_arrays { (length / 2).min(ITEMS_MAX) } else { 0 };

@@ -15,15 +15,29 @@ import stoa.client.Layout.Slot;
 
 /** A view's features by columns, with rows in the order of the keys. Holds memory outside the heap until closed. */
 public final class Answer implements AutoCloseable {
-    private final Layout layout;
-    private final Batch batch;
+    /**
+     * The read that an answer is for.
+     *
+     * @param request its JSON
+     * @param timeUs when a node began it, or 0 if the view had no {@code logging}
+     */
+    record Origin(String view, byte[] request, long timeUs) {
+        boolean isLogged() {
+            return timeUs != 0;
+        }
+    }
+
+    final Origin origin;
+    final Layout layout;
+    final Batch batch;
     private final int rows;
     private final List<Column> columns;
     private final List<FieldVector> vectors = new ArrayList<>();
     private final boolean complete;
     private volatile boolean closed;
 
-    private Answer(Layout layout, Batch batch, int rows) {
+    private Answer(Origin origin, Layout layout, Batch batch, int rows) {
+        this.origin = origin;
         this.layout = layout;
         this.batch = batch;
         this.rows = rows;
@@ -98,8 +112,14 @@ public final class Answer implements AutoCloseable {
         return vector;
     }
 
-    /** {@code cached} holds the layout of the view's last response. */
     static Answer decode(ByteBuffer body, int rows, BufferAllocator allocator, AtomicReference<Layout> cached)
+            throws IOException {
+        return decode(new Origin("", new byte[0], 0), body, rows, allocator, cached);
+    }
+
+    /** {@code cached} holds the layout of the view's last response. */
+    static Answer decode(
+            Origin origin, ByteBuffer body, int rows, BufferAllocator allocator, AtomicReference<Layout> cached)
             throws IOException {
         try {
             ByteBuffer schema = Batch.nextMessage(body.order(ByteOrder.LITTLE_ENDIAN));
@@ -108,7 +128,7 @@ public final class Answer implements AutoCloseable {
                 layout = new Layout(schema);
                 cached.set(layout);
             }
-            return new Answer(layout, new Batch(layout, body, rows, allocator), rows);
+            return new Answer(origin, layout, new Batch(layout, body, rows, allocator), rows);
         } catch (OutOfMemoryException full) {
             // The caller's limit, and no fault of the node.
             throw full;

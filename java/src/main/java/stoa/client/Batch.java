@@ -81,6 +81,20 @@ final class Batch implements AutoCloseable {
         }
     }
 
+    /** The body, which the caller must read only by index. */
+    ByteBuffer data() {
+        return data;
+    }
+
+    /** The offset of a buffer in {@link #data}. */
+    int start(int buffer) {
+        return starts[buffer];
+    }
+
+    boolean hasNulls(Slot slot) {
+        return nullCounts[slot.node()] > 0;
+    }
+
     boolean isNull(Slot slot, int row) {
         return nullCounts[slot.node()] > 0 && bit(starts[slot.buffer()], row) == 0;
     }

@@ -215,14 +215,22 @@ final class Call<T> {
 
     private void won(Attempt attempt) {
         blameOvertaken(attempt);
-        nodes.answered(attempt.target);
+        if (!request.isBackground()) {
+            nodes.answered(attempt.target);
+        }
+    }
+
+    private void blame(Target target) {
+        if (!request.isBackground()) {
+            nodes.failed(target);
+        }
     }
 
     private void blameOvertaken(Attempt winner) {
         for (Attempt earlier : waiting.subList(0, waiting.indexOf(winner))) {
             long now = System.nanoTime(), waitedNs = now - earlier.askedNs;
             if (hedgeDelay == null || waitedNs >= patienceNs) {
-                nodes.failed(earlier.target);
+                blame(earlier.target);
             } else {
                 nodes.overtaken(earlier.target, earlier.askedNs);
             }
@@ -245,14 +253,14 @@ final class Call<T> {
         }
         // A quota is one project's, and says nothing about the node.
         if (problem.status() != 429) {
-            nodes.failed(attempt.target);
+            blame(attempt.target);
         }
         pauseNs = Math.max(pauseNs, problem.retryAfter().toNanos());
         moveOn(attempt, new IOException(attempt.target + ": " + problem));
     }
 
     private void broke(Attempt attempt, Throwable error) {
-        nodes.failed(attempt.target);
+        blame(attempt.target);
         moveOn(attempt, new IOException(attempt.target + ": " + describe(error) + transport.certificateNote(), error));
     }
 
@@ -295,7 +303,7 @@ final class Call<T> {
         Set<URI> silent = new LinkedHashSet<>();
         for (Attempt attempt : waiting) {
             silent.add(attempt.target.node());
-            nodes.failed(attempt.target);
+            blame(attempt.target);
         }
         return new StoaException.DeadlineExceeded(silent, lastProblem, failures);
     }

@@ -75,6 +75,10 @@ final class Layout {
         return message.equals(encoded);
     }
 
+    boolean equalsSchema(Layout other) {
+        return this == other || matches(other.message);
+    }
+
     int nodes() {
         return nodes;
     }

@@ -41,6 +41,7 @@ final class Response {
     private boolean keepsAlive;
     private String instance;
     private String deprecation;
+    private long readTimeUs;
 
     /** Prepares a complete response for reuse. */
     Response reset() {
@@ -99,6 +100,11 @@ final class Response {
         return deprecation;
     }
 
+    /** The Stoa-Read-Time-Us header, or 0. */
+    long readTimeUs() {
+        return readTimeUs;
+    }
+
     ByteBuffer body() {
         return ByteBuffer.wrap(body, 0, bodyBytes);
     }
@@ -144,6 +150,7 @@ final class Response {
         chunked = false;
         instance = "";
         deprecation = "";
+        readTimeUs = 0;
         return State.HEADERS;
     }
 
@@ -161,6 +168,8 @@ final class Response {
             instance = value(text);
         } else if (hasName(text, "stoa-deprecation:")) {
             deprecation = value(text);
+        } else if (hasName(text, "stoa-read-time-us:")) {
+            readTimeUs = parseTime(value(text));
         }
         return State.HEADERS;
     }
@@ -198,6 +207,14 @@ final class Response {
             require(size <= BODY_BYTES_MAX, "the body is too large");
         }
         return (int) size;
+    }
+
+    private static long parseTime(String text) throws IOException {
+        try {
+            return Long.parseLong(text);
+        } catch (NumberFormatException invalid) {
+            throw new IOException("invalid HTTP response: a time is not a number", invalid);
+        }
     }
 
     private static boolean hasName(String header, String name) {

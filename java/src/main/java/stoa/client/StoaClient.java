@@ -53,6 +53,7 @@ public final class StoaClient implements AutoCloseable {
     private final Set<Call<?>> underWay = ConcurrentHashMap.newKeySet();
     private final Listeners listeners;
     private final Set<RowWriter> writers = ConcurrentHashMap.newKeySet();
+    private final Set<FeatureLogger> loggers = ConcurrentHashMap.newKeySet();
     private volatile boolean closing;
     private volatile boolean closed;
 
@@ -152,13 +153,45 @@ public final class StoaClient implements AutoCloseable {
         return writer;
     }
 
+    /** As {@link #logger(String, LogOptions)}, with the default options. */
+    public FeatureLogger logger(String view) {
+        return logger(view, LogOptions.defaults());
+    }
+
+    /**
+     * Opens a logger of a view's answers, which has a thread of its own until it is closed. Waits for the view's
+     * definition. Every caller that may read the view may log.
+     *
+     * @param view such as {@code shop/rank@1}
+     * @throws IllegalArgumentException if the view has no {@code logging}
+     * @throws StoaException if there is no such view, or no node responds within the options' timeout
+     */
+    public FeatureLogger logger(String view, LogOptions options) {
+        var calls = new LogSender.Calls() {
+            @Override
+            public <T> T call(Request<T> request, Duration deadline) {
+                EventLoop.checkMayWait();
+                return await(start(request, null, deadline));
+            }
+        };
+        var logger = new FeatureLogger(Read.view(view).name(), options, calls, listeners, loggers::remove);
+        logger.start();
+        loggers.add(logger);
+        // close() may have looked before this logger was listed.
+        if (closing) {
+            logger.close();
+            throw new IllegalStateException("the client is closed");
+        }
+        return logger;
+    }
+
     /** The discovered nodes that passed their last probe, those in the caller's zone first. */
     public List<URI> discoveredNodes() {
         return discovery.inUse();
     }
 
     /**
-     * Closes the open {@link RowWriter}s, which waits for their rows, and then cancels the calls under way. Answers that
+     * Closes the open {@link RowWriter}s and {@link FeatureLogger}s, which waits for their rows, and then cancels the calls under way. Answers that
      * were handed out stay valid until they are closed. It also waits on a thread that was interrupted before the call.
      *
      * @throws BufferedWriteException if such a writer has failed rows; the client is closed nevertheless
@@ -166,6 +199,7 @@ public final class StoaClient implements AutoCloseable {
     @Override
     public void close() {
         writers.forEach(RowWriter::checkMayWait);
+        loggers.forEach(FeatureLogger::checkMayWait);
         closing = true;
         boolean wasInterrupted = Thread.interrupted();
         List<RuntimeException> errors = new ArrayList<>();
@@ -176,6 +210,7 @@ public final class StoaClient implements AutoCloseable {
                 errors.add(error);
             }
         }
+        loggers.forEach(FeatureLogger::close);
         closed = true;
         underWay.forEach(call -> call.abort(new CancellationException("the client was closed")));
         stop.clean();
@@ -196,8 +231,11 @@ public final class StoaClient implements AutoCloseable {
         }
         var layout = layouts.computeIfAbsent(path, unknown -> new AtomicReference<>());
         int rows = read.rows();
-        return new Request<>(
-                Request.Kind.READ, path, read.json(), reply -> Answer.decode(reply.body(), rows, allocator, layout));
+        byte[] json = read.json();
+        return new Request<>(Request.Kind.READ, path, json, reply -> {
+            var origin = new Answer.Origin(read.name(), json, reply.readTimeUs());
+            return Answer.decode(origin, reply.body(), rows, allocator, layout);
+        });
     }
 
     private HedgeDelay hedgeDelay(Read read) {

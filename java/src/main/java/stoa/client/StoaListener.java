@@ -22,4 +22,7 @@ public interface StoaListener {
 
     /** The writer has given up on buffered rows or deletes. */
     default void onRowsFailed(RowWriter writer, int rows) {}
+
+    /** The rows of a logger that have become durable, or were dropped or skipped, since its last report. */
+    default void onRowsLogged(FeatureLogger logger, long written, long dropped, long skipped) {}
 }

@@ -13,6 +13,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import stoa.client.CallReport;
 import stoa.client.CallReport.Operation;
 import stoa.client.CallReport.Outcome;
+import stoa.client.FeatureLogger;
 import stoa.client.RowWriter;
 import stoa.client.StoaListener;
 
@@ -76,6 +77,13 @@ public final class MicrometerListener implements StoaListener {
     @Override
     public void onRowsFailed(RowWriter writer, int rows) {
         countRows(writer, "failed", rows);
+    }
+
+    @Override
+    public void onRowsLogged(FeatureLogger logger, long written, long dropped, long skipped) {
+        Map.of("written", written, "dropped", dropped, "skipped", skipped).forEach((outcome, rows) -> registry.counter(
+                        "stoa.client.log.rows", "name", logger.view(), "outcome", outcome)
+                .increment(rows));
     }
 
     private void countRows(RowWriter writer, String outcome, int rows) {
