@@ -51,7 +51,7 @@ CATALOG = "\n---\n".join(
         {"kind": "project", "name": "partner"},
         {"kind": "entity", "name": "item", "keys": [{"name": "id", "type": "Int64"}]},
         {**group("items"), "ttl": "30d", "freshness": "15m", "sources": ["kafka:items"]},
-        {**view("items"), "models": ["ranker@3"]},
+        {**view("items"), "models": ["ranker@3"], "logging": True},
         source(SOURCE),
         GRANT,
     )

@@ -88,6 +88,10 @@ def give_real_data(case: Case, operation: str) -> None:
     elif operation in ("read_view", "read_group") and isinstance(case.body, dict):
         options = {name: value for name, value in case.body.items() if name not in ("rows", "at_least")}
         case.body = {**options, "keys": {"id": [1, 2, 3]}}
+    elif operation == "log_answers":
+        read = {"keys": {"id": [1]}}
+        answer = make(f"/v1/views/{PROJECT}/{NAME}/read", read).json()
+        case.body = {"entries": [{"request_id": "r", "read": read, "answer": answer}]}
     elif operation == "write_rows":
         case.body = {"rows": [row(2)]}
     elif operation == "delete_rows":

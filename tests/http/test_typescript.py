@@ -17,6 +17,10 @@ type Values<T> = T[keyof T];
 type Body<Response> = Response extends { content: infer Content } ? Values<Content> : never;
 type Untyped = Values<{ [Id in keyof operations]: unknown extends Body<Values<operations[Id]["responses"]>> ? Id : never }>;
 export const none = (id: Untyped): never => id;
+
+type Schemas = import("./stoa.js").components["schemas"];
+export const logged = (read: Schemas["ReadRequest"], answer: Schemas["ReadAnswer"]): Schemas["LogEntry"] =>
+  ({ request_id: "r", read, answer });
 """
 
 

@@ -37,6 +37,7 @@ fn route<'a>(lab: &'a Lab, method: &str, path: &str, operation: &str) -> anyhow:
             vec![read(lab, "groups/lab/wide", "rows", "*/*"), read(lab, "groups/lab/texts", "columns", "*/*")]
         }
         "write_rows" => writes(lab),
+        "log_answers" => vec![logged_arrays()],
         "delete_rows" => vec![Case::sized("HTTP delete", READ_ROWS_MAX, |count| {
             Ok(post("/v1/groups/lab/checked@1/delete", &json!({"keys": {"id": absent_keys(count)}})))
         })],
@@ -103,6 +104,17 @@ fn writes(lab: &Lab) -> Vec<Case<'_>> {
         write("long arrays", "texts", FRAME_BYTES_MAX / list.len() - 1, 1, list),
         write("rows with long checks", "checked", BATCH_ROWS_MAX, BATCH_ROWS_MAX, "\"a\":1,\"b\":1".into()),
     ]
+}
+
+/// Every row is parsed. None is shown, because the cluster has no archiver.
+fn logged_arrays<'a>() -> Case<'a> {
+    let row = format!(r#"{{"values":{{"list":[{}]}},"status":{{"list":"present"}}}}"#, vec!["0"; LIST_ITEMS].join(","));
+    Case::sized("HTTP log of long arrays", FRAME_BYTES_MAX / row.len() - 1, move |rows| {
+        let read = json!({"keys": {"id": absent_keys(rows)}});
+        let answer = format!(r#"{{"time_us":1,"rows":[{}]}}"#, vec![row.as_str(); rows].join(","));
+        let body = format!(r#"{{"entries":[{{"request_id":"r","read":{read},"answer":{answer},"shown":[]}}]}}"#);
+        Ok(Request::http("POST", "/v1/views/lab/list@1/log", body))
+    })
 }
 
 fn rondb<'a>() -> Vec<Case<'a>> {

@@ -213,7 +213,7 @@ fn views(seed: Seed) -> Vec<Json> {
         view("wide", "wide", (0..GROUP_FEATURES_MAX).map(long_name), json!({})),
         view("vectors", "vectors", vector_names(seed), json!({})),
         view("text", "texts", ["text".to_owned()], json!({})),
-        view("list", "texts", ["list".to_owned()], json!({})),
+        view("list", "texts", ["list".to_owned()], json!({"logging": true})),
         view("events", "events", (0..AGGREGATES_MAX).map(|at| format!("n{at}")), json!({})),
         view("sums", "vectors", ["n".to_owned()], json!({"on_demand": sums})),
         view("scans", "texts", [], json!({"features": [hidden("texts", "text".into())], "on_demand": scans})),
