@@ -52,14 +52,7 @@ def view(client):
     entities = [stoa.Entity(f"clients_{name}", keys={name: of}) for name, of in keys.items()]
     features = [stoa.Feature(name, of[0]) for name, of in TYPES.items()]
     items = stoa.FeatureGroup("items", project="clients", entity="clients_item", features=features)
-    lands = stoa.FeatureGroup(
-        "lands",
-        project="clients",
-        entity="clients_land",
-        features=[stoa.Feature("tax", "Int8")],
-        event_time="at",
-        ttl="1d",
-    )
+    lands = stoa.FeatureGroup("lands", project="clients", entity="clients_land", features=[stoa.Feature("tax", "Int8")])
     common = {"project": "clients", "entities": ["clients_item", "clients_land"]}
     definition = stoa.FeatureView(
         "all",
@@ -80,7 +73,7 @@ def view(client):
     )
     client.apply(stoa.Project("clients"), entities, items, lands, definition, numbers)
     client.group(items).write({"item": [1, 2, 3], **{name: [*of[1:], None] for name, of in TYPES.items()}})
-    client.group(lands).write({"land": ["de"], "tax": [19], "at": [datetime.now(timezone.utc) - timedelta(days=2)]})
+    client.group(lands).write({"land": ["de"], "tax": [19]})
     yield client.view(definition)
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
@@ -109,13 +102,17 @@ def logged(client, sender):
 
 @pytest.fixture(scope="module")
 def expected(client, view):
-    answer = view.get({"item": ITEMS, "land": "de"}, inputs=INPUTS, max_age=0)
+    answer = view.get({"item": ITEMS, "land": "de"}, inputs=INPUTS, max_age=0, timeout=30)
     with view.logger() as logger:
         for request, (shown, buyer) in REQUESTS.items():
             predictions = PREDICTIONS | {"share": 0.1}
             logger.log(answer, f"python/{request}", predictions, shown=shown, model="m@3", keys={"buyer": buyer})
     rows = logged(client, "python")
-    assert len(rows) == 19 and rows["shown", 0]["big"] == 2**53 + 1 and rows["all", 3]["log_statuses"].endswith("nne")
+    assert (
+        len(rows) == 19
+        and rows["shown", 0]["big"] == 2**53 + 1
+        and rows["all", 3]["log_statuses"] == "-----" + "n" * len(TYPES)
+    )
     return rows
 
 
@@ -123,22 +120,33 @@ def url_of(client):
     return f"http://{httpx.URL(client.console).netloc.decode()}"
 
 
+def post(client, action, body):
+    url, headers = f"{url_of(client)}/v1/views/{VIEW}/{action}", {"Stoa-Deadline-Ms": "30000"}
+    response = httpx.post(url, json=body, headers=headers, timeout=60)
+    assert response.is_success, response.text
+    return response.json()
+
+
 @pytest.mark.parametrize("layout", ["rows", "columns"])
 def test_http_logs_the_same_rows(client, expected, layout):
-    def post(action, body):
-        url, headers = f"{url_of(client)}/v1/views/{VIEW}/{action}", {"Stoa-Deadline-Ms": "30000"}
-        response = httpx.post(url, json=body, headers=headers, timeout=60)
-        assert response.is_success, response.text
-        return response.json()
-
     read = {"keys": KEYS, "inputs": INPUTS, "layout": layout, "linearizable": True}
-    entry = {"read": read, "answer": post("read", read), "predictions": PREDICTIONS, "model": "m@3"}
+    entry = {"read": read, "answer": post(client, "read", read), "predictions": PREDICTIONS, "model": "m@3"}
     entries = [
         entry | {"request_id": f"{layout}/{request}", "shown": shown, "keys": {"buyer": buyer}}
         for request, (shown, buyer) in REQUESTS.items()
     ]
-    assert post("log", {"entries": entries}) == {"logged": 19, "skipped": 0, "dropped": 0}
+    assert post(client, "log", {"entries": entries}) == {"logged": 19, "skipped": 0, "dropped": 0}
     assert logged(client, layout) == expected
+
+
+@pytest.mark.usefixtures("view")
+def test_http_logs_every_status_from_the_given_position(client):
+    read = {"keys": {"item": 1, "land": "de"}, "inputs": {"budget": 1, "basket": []}, "linearizable": True}
+    answer = post(client, "read", read)
+    answer["rows"][0]["status"] |= {"flag": "expired", "tiny": "stale", "count": "unavailable"}
+    entry = {"request_id": "edited/r", "read": read, "answer": answer, "keys": {"buyer": 1}, "first_position": 7}
+    post(client, "log", {"entries": [entry]})
+    assert logged(client, "edited")["r", 7]["log_statuses"] == "-----es-u"
 
 
 @pytest.fixture(scope="module")

@@ -108,7 +108,7 @@ def test_the_example_of_the_guide_logs_its_shown_rows(shop: Shop) -> None:
 
 @pytest.mark.parametrize("copies", [1, 100])
 def test_only_readers_of_the_view_may_log(shop: Shop, copies: int) -> None:
-    entries = [shop.entry("rank", keys={"customer_id": None})] * copies
+    entries = [shop.entry("rank", keys={"customer_id": None, "undeclared": 1})] * copies
     stranger = shop.cluster.stoa("key", "create", f"k{copies}", "--project", "other", "--role", "owner").strip()
     until("the key", lambda: shop.cluster.ask("GET", "/v1/session", stranger).ok)
     refused = Shop(shop.cluster, stranger).log("rank", *entries)
@@ -122,7 +122,6 @@ def test_only_readers_of_the_view_may_log(shop: Shop, copies: int) -> None:
         ({"request_id": ""}, "the request ID has 0 bytes"),
         ({"keys": {}}, "the key customer_id is missing"),
         ({"keys": {"customer_id": 2**40}}, "where the type is Int32"),
-        ({"keys": {"customer_id": 1, "id": 1}}, "no additional key id; it has customer_id"),
         ({"predictions": {"scor": 1}}, "no prediction scor; it has score"),
         ({"predictions": {"score": [1, 2]}}, "prediction score has 2 values for 3 rows"),
         ({"predictions": {"score": "high"}}, "not a value of type Float64"),

@@ -11,7 +11,7 @@ import java.util.function.Consumer;
 /**
  * Logs the answers of a view that has {@code logging}, without waiting for the cluster. Threads can share it.
  *
- * <p>Rows that do not fit in the buffer, or that the cluster does not take, are dropped and {@linkplain #counts
+ * <p>Rows that do not fit the buffer or the view's setting, or that the cluster does not take, are dropped and {@linkplain #counts
  * counted}. The logger follows changes of the view's setting within seconds.
  */
 public final class FeatureLogger implements AutoCloseable {
@@ -64,7 +64,7 @@ public final class FeatureLogger implements AutoCloseable {
      * Copies the logged rows of an answer, with the keys and inputs of its read. The answer can then be closed.
      *
      * @return whether the request was buffered, and neither outside the sample nor dropped
-     * @throws IllegalArgumentException if the answer is of another view, or the entry does not fit it or the setting
+     * @throws IllegalArgumentException if the answer is of another view, or the entry does not fit it
      * @throws IllegalStateException if the answer is closed
      */
     public boolean log(Answer answer, LogEntry entry) {
@@ -73,10 +73,16 @@ public final class FeatureLogger implements AutoCloseable {
             throw new IllegalArgumentException("the answer is of " + answer.origin.view() + ", not of " + view);
         }
         LogSetting current = setting;
-        current.check(entry, answer);
+        entry.check(answer);
         int rows = entry.rows(answer);
         if (!isOn || !answer.origin.isLogged() || !current.samples(entry.idBytes)) {
             buffer.skip(rows);
+            return false;
+        }
+        // It does not throw, because a change of the setting must not fail the caller's requests.
+        String mismatch = current.mismatch(entry);
+        if (mismatch != null) {
+            buffer.drop(rows, mismatch);
             return false;
         }
         if (!buffer.admit(rows)) {

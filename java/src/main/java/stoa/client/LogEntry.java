@@ -9,6 +9,7 @@ import java.util.Map;
 /** What a caller logs besides the answer of a read. Immutable: each method gives a new one, and copies the values. */
 public final class LogEntry {
     private static final int ID_BYTES_MAX = 1_024;
+    private static final int ROWS_MAX = 4_096;
 
     final String requestId;
     final byte[] idBytes;
@@ -93,6 +94,37 @@ public final class LogEntry {
     /** The number of rows that it logs. */
     int rows(Answer answer) {
         return shown == null ? answer.rows() : shown.length;
+    }
+
+    /** Throws IllegalArgumentException unless it fits the answer. */
+    void check(Answer answer) {
+        int rows = answer.rows(), logged = rows(answer);
+        if (shown != null) {
+            for (int row : shown) {
+                if (row < 0 || row >= rows) {
+                    throw invalid("row " + row + " was shown, but the answer has " + rows + " rows");
+                }
+            }
+        }
+        if (logged > ROWS_MAX) {
+            throw invalid(logged + " rows were shown; the limit is " + ROWS_MAX);
+        }
+        if (firstPosition < 0 || firstPosition > Integer.MAX_VALUE - logged) {
+            throw invalid("position " + firstPosition + " is out of range");
+        }
+        others.forEach((name, values) -> checkCount(name, values.size(), rows));
+        floats.forEach((name, values) -> checkCount(name, values.length, rows));
+    }
+
+    private static void checkCount(String name, int values, int rows) {
+        if (values != 1 && values != rows) {
+            throw invalid("prediction %s has %d values; pass one for each of the answer's %d rows"
+                    .formatted(name, values, rows));
+        }
+    }
+
+    private static IllegalArgumentException invalid(String why) {
+        return new IllegalArgumentException("cannot log the request: " + why);
     }
 
     private LogEntry withFloats(String name, double[] values) {

@@ -2,7 +2,6 @@ package stoa.client;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import java.io.IOException;
-import java.util.Collection;
 import java.util.LinkedHashMap;
 import java.util.Map;
 import java.util.Optional;
@@ -18,7 +17,6 @@ import java.util.zip.CRC32;
  */
 record LogSetting(int samplePpm, Map<String, String> predictions, Set<String> keys) {
     private static final int MILLION = 1_000_000;
-    private static final int ROWS_MAX = 4_096;
 
     /** Its result is empty if the view has no {@code logging}. */
     static Request<Optional<LogSetting>> request(String view) {
@@ -35,54 +33,30 @@ record LogSetting(int samplePpm, Map<String, String> predictions, Set<String> ke
         return Integer.remainderUnsigned(hash ^ hash >>> 16, MILLION) < samplePpm;
     }
 
-    /** Throws IllegalArgumentException unless the entry fits this setting and the answer. */
-    void check(LogEntry entry, Answer answer) {
-        int rows = answer.rows(), logged = entry.rows(answer);
-        if (entry.shown != null) {
-            for (int row : entry.shown) {
-                if (row < 0 || row >= rows) {
-                    throw invalid("row " + row + " was shown, but the answer has " + rows + " rows");
-                }
+    /** Why the entry cannot be logged under this setting, or null. Keys that the setting lacks are ignored. */
+    String mismatch(LogEntry entry) {
+        for (String name : entry.others.keySet()) {
+            if (!predictions.containsKey(name)) {
+                return unknown(name);
             }
         }
-        if (logged > ROWS_MAX) {
-            throw invalid(logged + " rows were shown; the limit is " + ROWS_MAX);
-        }
-        if (entry.firstPosition < 0 || entry.firstPosition > Integer.MAX_VALUE - logged) {
-            throw invalid("position " + entry.firstPosition + " is out of range");
-        }
-        entry.others.forEach((name, values) -> checkPrediction(name, values.size(), rows));
-        entry.floats.forEach((name, values) -> {
-            checkPrediction(name, values.length, rows);
-            if (!predictions.get(name).startsWith("Float")) {
-                throw invalid("prediction " + name + " has type " + predictions.get(name) + "; pass a List");
+        for (String name : entry.floats.keySet()) {
+            String type = predictions.get(name);
+            if (type == null || !type.startsWith("Float")) {
+                return type == null ? unknown(name) : "prediction " + name + " has type " + type + "; pass a List";
             }
-        });
-        entry.keys.keySet().forEach(name -> checkKnown("additional key", name, keys));
+        }
         for (String name : keys) {
             if (!entry.keys.containsKey(name)) {
-                throw invalid("the key " + name + " is missing; pass null if the request has none");
+                return "the key " + name + " is missing; pass null if the request has none";
             }
         }
+        return null;
     }
 
-    private void checkPrediction(String name, int values, int rows) {
-        checkKnown("prediction", name, predictions.keySet());
-        if (values != 1 && values != rows) {
-            throw invalid("prediction %s has %d values; pass one for each of the answer's %d rows"
-                    .formatted(name, values, rows));
-        }
-    }
-
-    private static void checkKnown(String what, String name, Collection<String> known) {
-        if (!known.contains(name)) {
-            String names = known.isEmpty() ? "none" : String.join(", ", known);
-            throw invalid("the view's `logging` has no " + what + " " + name + "; it has " + names);
-        }
-    }
-
-    private static IllegalArgumentException invalid(String why) {
-        return new IllegalArgumentException("cannot log the request: " + why);
+    private String unknown(String prediction) {
+        String names = predictions.isEmpty() ? "none" : String.join(", ", predictions.keySet());
+        return "the view's `logging` has no prediction " + prediction + "; it has " + names;
     }
 
     private static Optional<LogSetting> decode(Response response) throws IOException {

@@ -49,11 +49,7 @@ class FeatureLoggerTest extends MockFixture {
         FeatureLogger logger = client.logger(VIEW);
         Answer answer = read(client);
         Map.of(
-                        LogEntry.of("r"), "the key customer is missing",
-                        ENTRY.key("buyer", 1), "no additional key buyer; it has customer",
-                        ENTRY.prediction("scor", 1), "no prediction scor; it has score, label",
                         ENTRY.prediction("score", 1, 2), "has 2 values",
-                        ENTRY.prediction("label", 1), "has type String",
                         ENTRY.shown(1), "row 1 was shown",
                         ENTRY.startingAt(-1), "position -1")
                 .forEach((entry, message) -> assertTrue(
@@ -69,6 +65,25 @@ class FeatureLoggerTest extends MockFixture {
         assertThrows(IllegalStateException.class, () -> logger.log(answer, ENTRY));
         description = "{\"features\": []}";
         assertThrows(IllegalArgumentException.class, () -> client.logger(VIEW));
+    }
+
+    @Test
+    void aMismatchWithTheSettingDropsTheRowsAndAnUndeclaredKeyDoesNot() throws IOException {
+        serve("a");
+        StoaClient client = client();
+        FeatureLogger logger = client.logger(VIEW);
+        Answer answer = read(client);
+        Map.of(
+                        LogEntry.of("r"), "the key customer is missing",
+                        ENTRY.prediction("scor", 1), "no prediction scor; it has score, label",
+                        ENTRY.prediction("label", 1), "has type String")
+                .forEach((entry, message) -> {
+                    assertFalse(logger.log(answer, entry));
+                    assertTrue(logger.counts().error().orElseThrow().contains(message), message);
+                });
+        assertTrue(logger.log(answer, ENTRY.key("buyer", 1)));
+        LogCounts counts = logger.flush();
+        assertEquals(new LogCounts(1, 3, 0, counts.error()), counts);
     }
 
     @Test

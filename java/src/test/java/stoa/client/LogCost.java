@@ -23,18 +23,24 @@ final class LogCost {
         var input = new BufferedReader(new InputStreamReader(System.in));
         var random = new Random(1);
         float[] matrix = new float[ROWS * FEATURES], scores = new float[ROWS];
-        try (var client = StoaClient.builder().node(arguments[0], "a").key(arguments[1]).build();
+        try (var client = StoaClient.builder()
+                        .node(arguments[0], "a")
+                        .key(arguments[1])
+                        .build();
                 FeatureLogger logger = client.logger(VIEW)) {
             for (String line = input.readLine(); line != null; line = input.readLine()) {
                 int reads = Integer.parseInt(line.split(" ")[0]), logged = Integer.parseInt(line.split(" ")[1]);
-                int[] shown = IntStream.range(0, logged).map(at -> ROWS - 1 - at).toArray();
+                int[] shown =
+                        IntStream.range(0, logged).map(at -> ROWS - 1 - at).toArray();
                 long startNs = cpuNs();
                 for (int n = 0; n < reads; n++) {
-                    Read read = Read.view(VIEW).keys("id", random.longs(ROWS, 0, KEYS).toArray());
+                    Read read = Read.view(VIEW)
+                            .keys("id", random.longs(ROWS, 0, KEYS).toArray());
                     try (Answer answer = client.read(read, Duration.ofSeconds(30))) {
                         answer.fill(matrix, Float.NaN);
                         if (logged > 0) {
-                            LogEntry entry = LogEntry.of("request-" + n).model("m@1").prediction("prediction", scores);
+                            LogEntry entry =
+                                    LogEntry.of("request-" + n).model("m@1").prediction("prediction", scores);
                             logger.log(answer, logged == ROWS ? entry : entry.shown(shown));
                         }
                     }
@@ -48,6 +54,8 @@ final class LogCost {
     }
 
     private static long cpuNs() {
-        return LongStream.of(THREADS.getAllThreadIds()).map(id -> Math.max(0, THREADS.getThreadCpuTime(id))).sum();
+        return LongStream.of(THREADS.getAllThreadIds())
+                .map(id -> Math.max(0, THREADS.getThreadCpuTime(id)))
+                .sum();
     }
 }

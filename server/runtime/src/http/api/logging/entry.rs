@@ -32,6 +32,7 @@ pub struct LogEntry {
     /// The name of the model that made the predictions.
     pub model: Option<String>,
     /// A value for each key column of the `entities` in the view's `logging`. It is null if the request has none.
+    /// Other columns are ignored.
     #[serde(default)]
     #[schema(value_type = BTreeMap<String, Value>)]
     pub keys: Keys,

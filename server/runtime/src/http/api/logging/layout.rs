@@ -124,8 +124,7 @@ impl<'a> LogLayout<'a> {
             let message = format!("the request ID has {bytes} bytes; it must have 1 to {KEY_COLUMN_BYTES_MAX}");
             return Err(Problem::invalid(message));
         }
-        self.check_known(Origin::Prediction, "prediction", entry.predictions.keys())?;
-        self.check_known(Origin::EntityKey, "additional key", entry.keys.keys())?;
+        self.check_predictions(entry.predictions.keys())?;
         match self.columns(Origin::EntityKey).iter().find(|key| !entry.keys.contains_key(&key.name)) {
             Some(Feature { name, .. }) => Err(Problem::invalid(format!(
                 "the key {name} is missing from `keys`; send null if the request has none"
@@ -134,16 +133,11 @@ impl<'a> LogLayout<'a> {
         }
     }
 
-    fn check_known<'n>(
-        &self,
-        origin: Origin,
-        what: &str,
-        mut given: impl Iterator<Item = &'n String>,
-    ) -> Result<(), Problem> {
-        let known = Vec::from_iter(self.columns(origin).into_iter().map(|column| column.name.as_str()));
+    fn check_predictions<'n>(&self, mut given: impl Iterator<Item = &'n String>) -> Result<(), Problem> {
+        let known = Vec::from_iter(self.columns(Origin::Prediction).into_iter().map(|column| column.name.as_str()));
         let Some(name) = given.find(|name| !known.contains(&name.as_str())) else { return Ok(()) };
         let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-        Err(Problem::invalid(format!("the view's `logging` has no {what} {name:.64}; it has {known}")))
+        Err(Problem::invalid(format!("the view's `logging` has no prediction {name:.64}; it has {known}")))
     }
 
     fn cells(
@@ -153,7 +147,7 @@ impl<'a> LogLayout<'a> {
         mut served: Served,
         selection: &Selection,
     ) -> Result<Vec<Cells>, Problem> {
-        self.check_known(Origin::Prediction, "prediction", served.predictions.iter().map(|(name, _)| name))?;
+        self.check_predictions(served.predictions.iter().map(|(name, _)| name))?;
         let mut all = Vec::with_capacity(self.origins.len());
         for (column, origin) in self.log.features.iter().zip(&self.origins) {
             let (name, ty) = (&column.name, column.ty);
