@@ -42,7 +42,7 @@ pub use compat::modules::{
 #[doc(hidden)]
 pub use compat::modules::{facts, fate, pulse};
 pub use compat::requirements;
-pub use control::catalog::{access, data_health, default_quota, drops, listing, review, search, statistics};
+pub use control::catalog::{access, data_health, default_quota, drops, listing, review, search, statistics, trends};
 pub use control::cluster::{
     health, heartbeat, hydration, initialization, machine, placement, recovery, settings, traffic,
 };

@@ -6,6 +6,7 @@ import { count, span } from "./format.js";
 import { action, area, field, form, NAME } from "./forms.js";
 import { configureHistory } from "./history.js";
 import { later } from "./loading.js";
+import { isLog } from "./logging.js";
 import { newView } from "./new-view.js";
 import { code, longTable } from "./parts.js";
 import { editor, removal, review } from "./review.js";
@@ -25,12 +26,16 @@ export function definitionActions(kind, described, feature) {
   const which = { kind, name: described.name };
   const chosen = feature ? [{ name: `${described.name}.${feature.name}`, entity: described.entity ?? "" }] : [];
   const view = kind === "group" && ownedProjects().length > 0 && action("New view", () => newView(chosen));
-  if (!described.may_change)
+  const show = action("Show YAML", () => later(() => exported(which).then(code)));
+  const remove = !feature && action("Drop", () => later(() => drop(which)), "danger");
+  if (!described.may_change) return h("div", "row", show, view);
+  // A log's definition follows from its view.
+  if (isLog(described))
     return h(
       "div",
       "row",
-      action("Show YAML", () => later(() => exported(which).then(code))),
-      view,
+      action("Grant", () => grant(described, feature)),
+      remove,
     );
   return h(
     "div",
@@ -41,7 +46,8 @@ export function definitionActions(kind, described, feature) {
     kind === "group" && action("Grant", () => grant(described, feature)),
     view,
     action("Edit YAML", () => editor(which)),
-    !feature && [action("Deprecate", () => deprecate(which)), action("Drop", () => later(() => drop(which)), "danger")],
+    !feature && action("Deprecate", () => deprecate(which)),
+    remove,
   );
 }
 

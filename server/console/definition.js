@@ -13,19 +13,25 @@ import { historyOfGroup } from "./history.js";
 import { lineagePicture } from "./lineage.js";
 import { later, live, renew } from "./loading.js";
 import { loadsOfGroup } from "./loads.js";
+import { loggedView, logOfView } from "./logging.js";
 import { ownerOf } from "./owners.js";
 import { badge, heading, link, note, pairs, prose, section, table } from "./parts.js";
 import { sourcesOfGroup } from "./sources.js";
 import { comparison, distribution, featureTable, trainingSets } from "./statistics.js";
 import { tabs } from "./tabs.js";
+import { trendsOfFeature, trendsOfView } from "./trends.js";
 
 const FACTS_EVERY_MS = 10_000;
 
 /** @param {Kind} kind @param {string} name @param {URLSearchParams} parameters @param {string} featureName */
 export async function definitionPage(kind, name, parameters, featureName = "") {
   const path = `${kind}s/${name}`;
-  /** @type {[Description, import("./statistics.js").Comparison]} */
-  const [described, compared] = await Promise.all([ask(path), comparison({ [kind]: name, feature: featureName }, parameters)]);
+  /** @type {[Description, import("./statistics.js").Comparison, Child]} */
+  const [described, compared, logging] = await Promise.all([
+    ask(path),
+    comparison({ [kind]: name, feature: featureName }, parameters),
+    kind === "view" && logOfView(name),
+  ]);
   const feature = described.features.find((one) => one.name === featureName);
   if (featureName && !feature) throw new Problem(404, `Feature ${featureName} of ${name} not found or not visible.`);
   const [project, own] = name.split("/");
@@ -59,7 +65,7 @@ export async function definitionPage(kind, name, parameters, featureName = "") {
       heading(place, feature?.name ?? own, (feature ?? described).description),
       described.deprecated && h("p", "notice troubled", described.deprecated),
       described.unserved && h("p", "notice troubled", prose(`Not served: ${described.unserved}.`)),
-      summary(described, feature),
+      summary(described, feature, { Logging: logging, "Log of": await loggedView(described) }),
       definitionActions(kind, described, feature),
     ),
     tabs(
@@ -68,6 +74,11 @@ export async function definitionPage(kind, name, parameters, featureName = "") {
         title: "Features",
         draw: features,
         sections: ["Features", "Aggregates", "On-demand features", "Chained lookups", "Hidden features"],
+      },
+      (kind === "view" || feature?.may_read) && {
+        title: "Trends",
+        draw: () => (feature ? trendsOfFeature(feature, compared) : trendsOfView(described, compared)),
+        sections: ["Trends"],
       },
       { title: "Health", draw: health, sections: ["Freshness", "Coverage", "Checks"] },
       isGroup && { title: "Ingestion", draw: () => [sourcesOfGroup(name), loadsOfGroup(name)], sections: ["Sources", "Loads"] },
@@ -78,8 +89,8 @@ export async function definitionPage(kind, name, parameters, featureName = "") {
   ];
 }
 
-/** @param {Description} described @param {Feature} [feature] */
-function summary(described, feature) {
+/** @param {Description} described @param {Feature | undefined} feature @param {Record<string, Child>} more */
+function summary(described, feature, more) {
   const { owner, tags } = feature ?? described;
   const terms = {
     Type: feature && h("code", "", feature.type),
@@ -89,6 +100,7 @@ function summary(described, feature) {
     Keys: h("code", "", described.keys.map((key) => key.name).join(", ")),
     Inputs: described.inputs.length > 0 && h("code", "", described.inputs.map(({ name, type }) => `${name} ${type}`).join(", ")),
     TTL: described.ttl_us && span(described.ttl_us),
+    ...more,
     Tags: tags.length > 0 && tags.map((tag) => [filterLink("tag", tag, badge(tag)), " "]),
     Privacy: feature?.personal && badge("personal", "troubled"),
   };

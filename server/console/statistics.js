@@ -12,7 +12,7 @@ import { frequencies, histogram, sparkline } from "./plots.js";
 const QUANTILES = ["1st percentile", "5th", "25th", "Median", "75th", "95th", "99th"];
 /** Features per request. A table loads this many at first, and others when it shows them. */
 const BATCH = 64;
-const LEVELS = {
+export const LEVELS = {
   none: ["no drift", "serves"],
   moderate: ["moderate drift", "troubled"],
   major: ["major drift", "down"],

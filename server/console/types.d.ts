@@ -35,6 +35,7 @@ type Description = About & {
   history: boolean;
   unserved: string | null;
   granted_views?: string[];
+  drift_interval_s?: Maybe;
   may_change: boolean;
 };
 type ReadRequest = { rows: Row[]; inputs?: Record<string, string | null> };
@@ -158,7 +159,17 @@ type FeatureStatistics = {
   drift_cause?: { code: string; message: string; ignored: boolean } | null;
 };
 type Statistics = { complete: boolean; features: FeatureStatistics[]; notes?: string[] };
-type TrainingSet = { name: string; rows: number; as_served: boolean; created_us: number; created_by: string; may_read: boolean };
+type TrendPoint = { at_us: number; level: Drift["level"] | null; ignored: boolean; psi: Maybe; null_share: Maybe; mean: Maybe };
+type Trend = { name: string; kind: Measure; points: TrendPoint[] };
+type TrainingSet = {
+  name: string;
+  view: string;
+  rows: number;
+  as_served: boolean;
+  created_us: number;
+  created_by: string;
+  may_read: boolean;
+};
 type GroupHistory = {
   group: string;
   state: "archiving" | "stalled" | "no_archiver";

@@ -26,6 +26,7 @@ QUERIES = {
     "get_definitions": {"project": PROJECT},
     "view_lineage": {},
     "view_statistics": {},
+    "view_trends": {},
     "group_statistics": {"features": "title,price"},
     "list_training_sets": {"view": f"{PROJECT}/{NAME}"},
     "list_histories": {},

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use stoa_env::Transport;
 use stoa_protocol::about::Subject;
-use stoa_protocol::added_operations::GetDataHealth;
+use stoa_protocol::added_operations::{GetDataHealth, GetTrends};
 use stoa_protocol::data_health::DataHealth;
 use stoa_protocol::federation::Location;
 use stoa_protocol::health::ClusterHealth;
@@ -15,6 +15,7 @@ use stoa_protocol::message::{Empty, Kind, MemoryUsageAnswer, VersionAnswer};
 use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::settings::{SETTINGS, SharedSettings, WANTS_SETTINGS};
 use stoa_protocol::tagged::Tagged;
+use stoa_protocol::trends::{TrendsRequest, ViewTrends};
 use stoa_protocol::{NodeId, Wire};
 
 use crate::admin::gather::Gathered;
@@ -181,6 +182,14 @@ impl<T: Transport> Client<T> {
             }
         }
         Ok(all)
+    }
+
+    /// The past results of a view's drift checks, for the requested features that the caller may read.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected if the caller may read none of them, or before cluster version 24.
+    pub async fn trends(&self, request: &TrendsRequest, deadline: Duration) -> Result<ViewTrends, AdminError> {
+        self.ask_added::<GetTrends>("trends request", request, deadline).await
     }
 
     async fn ask_version(

@@ -314,6 +314,11 @@ impl ClusterMetadata {
         self.catalog.was_dropped(group, self.next_id)
     }
 
+    /// Like [`Self::was_dropped`], for a view.
+    pub fn was_view_dropped(&self, view: stoa_protocol::ViewId) -> bool {
+        view.0 < self.next_id && self.catalog.view(view).is_none()
+    }
+
     fn form(&mut self, form: &Form) -> Result<(), ErrorBody> {
         if !self.map.root.is_empty() {
             return if self.map.root == form.replicas {

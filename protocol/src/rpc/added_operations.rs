@@ -8,6 +8,7 @@ use crate::control::catalog::change::{ChangeAnswer, ChangeRequest};
 use crate::control::catalog::data_health::{DataHealth, NodeFindings};
 use crate::control::catalog::default_quota::{DefaultQuotaStatus, QuotaDefaults};
 use crate::control::catalog::review::{Review, ReviewRequest};
+use crate::control::catalog::trends::{TrendsRequest, ViewTrends};
 use crate::control::cluster::initialization::WaitingNodes;
 use crate::control::ingest::loads::{Load, Loads, TablePosition};
 use crate::control::ingest::streams::{MarksPage, MarksRequest};
@@ -38,7 +39,7 @@ use crate::wire::envelope::Empty;
 use crate::wire::ids::{FeatureGroupId, PartitionId};
 use crate::wire::versions::{
     EXTENSIONS_VERSION, GENERATIONS_VERSION, ISOLATION_VERSION, LOADS_VERSION, QUALITY_VERSION, RECOVERY_VERSION,
-    STREAMS_VERSION,
+    STREAMS_VERSION, TRENDS_VERSION,
 };
 
 /// The counterpart of [`Operation`](crate::operations::Operation) for this table.
@@ -174,6 +175,10 @@ added_operations! {
     ListFindings = 209, Option<Subject> => NodeFindings, Operate, Inspection, Freely, QUALITY_VERSION;
     /// Samples event times for that report. Only nodes may ask.
     SampleTimes = 210, TimesRequest => TimesAnswer, Operate, Inspection, Freely, QUALITY_VERSION;
+    /// The past results of a view's drift checks, for the features that the caller may read.
+    GetTrends = 211, TrendsRequest => ViewTrends, Find, Inspection, Freely, TRENDS_VERSION;
+    /// Adds to one node's copy of those results, and returns it. Only nodes may ask.
+    MergeTrends = 212, ViewTrends => ViewTrends, Operate, Change, Freely, TRENDS_VERSION;
     /// Summarizes the offset marks of a feature group with aggregates.
     ListStreamMarks = 190, MarksRequest => MarksPage, Write, Inspection, Freely, STREAMS_VERSION;
     /// Finds the newest event of a row batch that its key may have counted and forgotten. Writes nothing.

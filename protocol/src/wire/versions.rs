@@ -79,5 +79,7 @@ pub const ENCODERS_VERSION: u32 = 24;
 /// From this cluster version on, views can have [logs](crate::logging), and nodes accept the rows of offline-only
 /// feature groups.
 pub const LOGGING_VERSION: u32 = 24;
+/// From this cluster version on, the results of drift checks are kept as [trends](crate::trends).
+pub const TRENDS_VERSION: u32 = 24;
 /// The lowest and highest cluster version that this release supports.
 pub const SUPPORTED_VERSIONS: (u32, u32) = (FIRST_VERSION, ENCODERS_VERSION);

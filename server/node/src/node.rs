@@ -25,6 +25,7 @@ use stoa_protocol::memory_quota::ProjectMemory;
 use stoa_protocol::message::{MemoryUsageAnswer, NodeMemory, NodeStatus};
 use stoa_protocol::source_status::SourcesAnswer;
 use stoa_protocol::training::TrainingSet;
+use stoa_protocol::trends::ViewTrends;
 use stoa_protocol::zone::ZoneAliases;
 use stoa_protocol::{ErrorBody, MapVersion, NodeId, PartitionId};
 use stoa_raft::metadata::ClusterMetadata;
@@ -435,6 +436,16 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Stores the problems that a comparison found and what it could not evaluate, or why it failed.
     pub fn record_drift(&self, set: &TrainingSet, outcome: Result<(Vec<Problem>, Option<String>), String>) {
         self.services.maintenance.data_health.record_drift(set, outcome)
+    }
+
+    /// Adds the results of a comparison that has just ended to the view's trends.
+    ///
+    /// # Errors
+    /// If this node cannot save them.
+    pub async fn record_trends(&self, check: ViewTrends) -> Result<(), ErrorBody> {
+        compiled_here!(self, |services, check: ViewTrends| -> Result<(), ErrorBody> {
+            services.maintenance.data_health.record_trends(check).await
+        })
     }
 
     /// On the metadata leader, finishes the erasures that are done. Returns the metadata with its records, and the

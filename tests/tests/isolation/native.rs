@@ -280,6 +280,9 @@ fn added_coverage(kind: AddedKind) -> Option<Coverage> {
         K::ListStreamMarks => Fixed(|lab| added::<added::ListStreamMarks>(((lab.partition, lab.events.id), None))),
         K::ListRecentWrites => Fixed(|lab| added::<added::ListRecentWrites>(((lab.partition, lab.wide.id), 1))),
         K::GetDataHealth => Fixed(|_| added::<added::GetDataHealth>(None)),
+        K::GetTrends => Fixed(|_| {
+            added::<added::GetTrends>(stoa_protocol::trends::TrendsRequest::new(full_name("wide"), Vec::new()))
+        }),
         K::ListGenerations => Fixed(|_| added::<added::ListGenerations>(Some(full_name("wide")))),
         K::ListRevocations => Fixed(|_| added::<added::ListRevocations>((Some("lab".into()), None))),
         K::ListBackupDestinations => Fixed(|lab| added::<added::ListBackupDestinations>(Some(scope(lab)))),

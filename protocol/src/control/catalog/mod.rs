@@ -10,3 +10,4 @@ pub mod listing;
 pub mod review;
 pub mod search;
 pub mod statistics;
+pub mod trends;

@@ -144,6 +144,12 @@ impl Services {
                 Ok(Box::pin(data_health.local_findings(from_node(request!(ListFindings))?.as_ref())).await.to_bytes())
             }
             AddedKind::SampleTimes => Ok(data_health.sample_times(&from_node(request!(SampleTimes))?).await.to_bytes()),
+            AddedKind::GetTrends => {
+                Ok(Box::pin(data_health.report_trends(request!(GetTrends), timeout)).await?.to_bytes())
+            }
+            AddedKind::MergeTrends => {
+                Ok(Box::pin(data_health.merge_trends(from_node(request!(MergeTrends))?)).await?.to_bytes())
+            }
             AddedKind::CheckEvents => Ok(self.writes.check_events(request!(CheckEvents), timeout).await?.to_bytes()),
             AddedKind::ListStreamMarks => {
                 Ok(self.reads.streams.stream_marks(request!(ListStreamMarks), timeout).await?.to_bytes())

@@ -166,12 +166,15 @@ async fn every_added_operation_checks_the_callers_permissions() {
     leader.services.ctx.wait_version(client.catalog_version(), LIMIT).await.unwrap();
     let group = leader.state().catalog.groups().next().unwrap().group.clone();
     let name = stoa_protocol::about::FullName::parse("", &group.full_name()).unwrap();
+    let view = leader.state().catalog.views().next().unwrap().view.full_name();
+    let view = stoa_protocol::about::FullName::parse("", &view).unwrap();
     for &kind in AddedKind::ALL {
         let caller = match kind {
             // Writers may send these.
             AddedKind::MovedAfter
             | AddedKind::ListGenerations
             | AddedKind::GetDataHealth
+            | AddedKind::GetTrends
             | AddedKind::FenceGeneration
             | AddedKind::ListLoads
             | AddedKind::DescribeTableErasures
@@ -213,6 +216,10 @@ async fn every_added_operation_checks_the_callers_permissions() {
                 Some(stoa_protocol::about::Subject::Project("shop".into())).to_bytes()
             }
             AddedKind::SampleTimes => stoa_protocol::freshness::TimesRequest::default().to_bytes(),
+            AddedKind::GetTrends => stoa_protocol::trends::TrendsRequest::new(view.clone(), Vec::new()).to_bytes(),
+            AddedKind::MergeTrends => {
+                stoa_protocol::trends::ViewTrends::new(stoa_protocol::ViewId(1), view.clone(), Vec::new()).to_bytes()
+            }
             AddedKind::MovedAfter => group.id.to_bytes(),
             AddedKind::CountRows => {
                 stoa_protocol::row_count::CountRequest::new(stoa_protocol::PartitionId(1), group.id, None).to_bytes()

@@ -46,6 +46,7 @@ const FILES: &[(&str, &str)] = files![
     "literals.js",
     "loading.js",
     "loads.js",
+    "logging.js",
     "main.js",
     "new-view.js",
     "overview.js",
@@ -63,6 +64,8 @@ const FILES: &[(&str, &str)] = files![
     "statistics.css",
     "statistics.js",
     "tabs.js",
+    "trend-chart.js",
+    "trends.js",
     "yaml.js",
 ];
 

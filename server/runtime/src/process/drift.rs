@@ -12,6 +12,8 @@ use stoa_protocol::about::Subject;
 use stoa_protocol::data_health::{Problem, kind};
 use stoa_protocol::message::{Caller, ViewAnswer};
 use stoa_protocol::training::TrainingSet;
+use stoa_protocol::trends::ViewTrends;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::blocking::run_on_thread;
@@ -35,7 +37,7 @@ pub(super) async fn watch(node: Weak<Node<RealDisk>>, credentials: watch::Receiv
         let background = strong.background().clone();
         drop(strong);
         if !due.is_empty() {
-            let (node, credentials) = (node.clone(), credentials.borrow().clone());
+            let (node, credentials, node_runtime) = (node.clone(), credentials.borrow().clone(), Handle::current());
             // On its own thread, the arithmetic never delays a read.
             let round = run_on_thread("drift", move || {
                 stoa_env::priority::Priority::Background.apply();
@@ -43,7 +45,7 @@ pub(super) async fn watch(node: Weak<Node<RealDisk>>, credentials: watch::Receiv
                     .enable_all()
                     .on_thread_park(move || background.charge_thread())
                     .build()?;
-                runtime.block_on(Box::pin(compare_all(&node, credentials, &due)))
+                runtime.block_on(Box::pin(compare_all(&node, credentials, &due, &node_runtime)))
             });
             if let Err(error) = round.await.unwrap_or_else(|error| Err(error.into())) {
                 tracing::warn!(target: "stoa::machine::drift", "cannot monitor drift: {error:#}");
@@ -53,30 +55,47 @@ pub(super) async fn watch(node: Weak<Node<RealDisk>>, credentials: watch::Receiv
     }
 }
 
-async fn compare_all(node: &Weak<Node<RealDisk>>, credentials: Credentials, due: &[TrainingSet]) -> anyhow::Result<()> {
+async fn compare_all(
+    node: &Weak<Node<RealDisk>>,
+    credentials: Credentials,
+    due: &[TrainingSet],
+    node_runtime: &Handle,
+) -> anyhow::Result<()> {
     let me = node.upgrade().context("the node has stopped")?.current_info();
     let transport = RealTransport::client_only(credentials, QuicOptions::default())?;
     let (clock, entropy) = (Arc::new(RealClock), Arc::new(OsEntropy));
     let client = Client::with(transport.clone(), vec![me.addr], &me.zone, Caller::default(), clock, entropy).await?;
     for set in due {
         let began = RealClock.boot();
-        let outcome = compare(&client, set).await.map_err(|error| error.to_string());
-        match node.upgrade().filter(|node| node.runs_agent()) {
-            Some(leader) => leader.record_drift(set, outcome),
-            None => break,
-        }
-        tokio::time::sleep((RealClock.boot().since(began) * PAUSE_FACTOR).min(PAUSE_MAX)).await;
+        let compared = compare(&client, set).await.map_err(|error| error.to_string());
+        let pause = (RealClock.boot().since(began) * PAUSE_FACTOR).min(PAUSE_MAX);
+        let Some(leader) = node.upgrade().filter(|node| node.runs_agent()) else { break };
+        // The node's connections belong to its own runtime, which outlasts this one.
+        node_runtime.spawn(record(leader, set.clone(), compared)).await?;
+        tokio::time::sleep(pause).await;
     }
     transport.close().await;
     Ok(())
 }
 
-async fn compare(client: &Client<RealTransport>, set: &TrainingSet) -> anyhow::Result<(Vec<Problem>, Option<String>)> {
+async fn compare(client: &Client<RealTransport>, set: &TrainingSet) -> anyhow::Result<(ViewAnswer, Report)> {
     let definition = client.view_definition(&set.view.to_string()).await?.message;
     let view = client.view_of(&definition)?;
     let found = report(client, Target::View(view.plan_with_hidden()), &[], Some(&set.name)).await?;
     ensure!(found.complete, "some partitions are unavailable");
-    Ok((problems(set, &definition, &found), not_compared(&found)))
+    Ok((definition, found))
+}
+
+async fn record(leader: Arc<Node<RealDisk>>, set: TrainingSet, compared: Result<(ViewAnswer, Report), String>) {
+    let (definition, found) = match compared {
+        Ok(compared) => compared,
+        Err(why) => return leader.record_drift(&set, Err(why)),
+    };
+    leader.record_drift(&set, Ok((problems(&set, &definition, &found), not_compared(&found))));
+    let features = found.features.iter().map(FeatureReport::to_trend).collect();
+    if let Err(error) = leader.record_trends(ViewTrends::new(definition.view.id, set.view.clone(), features)).await {
+        tracing::warn!(target: "stoa::machine::drift", view = %set.view, "{}", error.message);
+    }
 }
 
 fn problems(set: &TrainingSet, definition: &ViewAnswer, found: &Report) -> Vec<Problem> {

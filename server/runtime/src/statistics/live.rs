@@ -11,6 +11,8 @@ use super::{PERCENTILES, Summary};
 /// Rarer values are not shown, because they could identify a person.
 pub(super) const COUNT_MIN: u64 = 10;
 const FREQUENT_MAX: usize = 20;
+/// A clipped mean needs this many values, so that it still averages a dozen.
+const CLIPPED_VALUES_MIN: usize = 30;
 
 /// All that is known of a feature's online values.
 #[derive(Debug, Default)]
@@ -99,6 +101,22 @@ impl Live {
             mean: min.zip(max).map(|(min, max)| mean.max(min).min(max)),
             quantiles: PERCENTILES.iter().filter_map(quantile).collect(),
         }
+    }
+
+    /// A mean that reveals no single row, for figures that outlast an erasure. Values are clipped to the 10th from each
+    /// end, and the result is rounded to between 0.1% and 1% of the remaining range.
+    pub fn clipped_mean(&self) -> Option<f64> {
+        let count = Some(self.numbers.len()).filter(|count| *count >= CLIPPED_VALUES_MIN)?;
+        let (low, high) = (self.numbers[COUNT_MIN as usize - 1], self.numbers[count - COUNT_MIN as usize]);
+        if low == high {
+            return Some(low);
+        }
+        let mean = self.numbers.iter().map(|number| number.max(low).min(high) / count as f64).sum::<f64>();
+        let exponent = (high / 100.0 - low / 100.0).log10().floor();
+        // Powers of ten are exact from 1 up, so a fraction is divided by one instead.
+        let power = 10_f64.powf(exponent.abs());
+        let rounded = if exponent < 0.0 { (mean * power).round() / power } else { (mean / power).round() * power };
+        rounded.is_finite().then_some(rounded)
     }
 
     /// The number of values that are neither null, NaN nor infinite.

@@ -10,6 +10,7 @@
 //! | `distribution.rs` | The population stability index |
 //! | `rare.rs` | Finds rare values that have disappeared |
 //! | `codes.rs`, `vectors.rs`, `rows.rs` | Compare strings and IDs, directions, and row counts |
+//! | `trends.rs` | The figures that are kept over time |
 
 mod cause;
 mod codes;
@@ -20,6 +21,7 @@ mod live;
 mod profile;
 mod rare;
 mod rows;
+mod trends;
 mod vectors;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,6 +43,7 @@ pub use self::drift::{Drift, DriftLevel};
 pub use self::histogram::Bin;
 use self::live::{Live, Sampled};
 use self::profile::Baseline;
+pub(crate) use self::trends::Trends;
 
 /// The quantiles in a [`Summary`], in percent.
 pub const PERCENTILES: [usize; 7] = [1, 5, 25, 50, 75, 95, 99];
@@ -89,6 +92,9 @@ pub struct FeatureReport {
     /// Whether it is listed in `ignore_drift`.
     #[serde(skip)]
     pub(crate) is_ignored: bool,
+    /// The mean that may be kept after an erasure.
+    #[serde(skip)]
+    clipped_mean: Option<f64>,
 }
 
 /// A [`Report`] without causes and notes.
@@ -268,6 +274,7 @@ pub async fn report<T: Transport>(
             statistics: FeatureStatistics::new(&column, &sampled.live, baseline, drift),
             drift_cause: cause.flatten().map(|cause| DriftCause { ignored: cause.ignored || is_ignored, ..cause }),
             is_ignored,
+            clipped_mean: sampled.live.clipped_mean(),
         });
         tokio::task::yield_now().await;
     }
@@ -424,17 +431,23 @@ fn is_denial(error: &AdminError) -> bool {
     matches!(error, AdminError::Rejected { error, .. } if error.to_body().code == ErrorCode::Forbidden)
 }
 
+impl Measure {
+    fn of(ty: FeatureType) -> Self {
+        match ty {
+            FeatureType::Bool | FeatureType::String => Self::Category,
+            FeatureType::Date => Self::Date,
+            FeatureType::Timestamp => Self::Timestamp,
+            FeatureType::Binary | FeatureType::Json | FeatureType::Array(_) | FeatureType::FixedArray { .. } => {
+                Self::Length
+            }
+            _ => Self::Number,
+        }
+    }
+}
+
 impl FeatureStatistics {
     fn new(column: &Column, live: &Live, baseline: Option<&Baseline>, drift: Option<Drift>) -> Self {
-        let kind = match column.ty {
-            FeatureType::Bool | FeatureType::String => Measure::Category,
-            FeatureType::Date => Measure::Date,
-            FeatureType::Timestamp => Measure::Timestamp,
-            FeatureType::Binary | FeatureType::Json | FeatureType::Array(_) | FeatureType::FixedArray { .. } => {
-                Measure::Length
-            }
-            _ => Measure::Number,
-        };
+        let kind = Measure::of(column.ty);
         Self {
             name: column.name.clone(),
             r#type: column.ty.to_string(),

@@ -159,6 +159,8 @@ fn added(kind: AddedKind, body: &[u8]) {
             drop(canonical::<Option<stoa_protocol::about::Subject>>(body))
         }
         AddedKind::SampleTimes => drop(canonical::<stoa_protocol::freshness::TimesRequest>(body)),
+        AddedKind::GetTrends => drop(canonical::<stoa_protocol::trends::TrendsRequest>(body)),
+        AddedKind::MergeTrends => drop(canonical::<stoa_protocol::trends::ViewTrends>(body)),
         AddedKind::CheckEvents => {
             drop(canonical::<((stoa_protocol::PartitionId, stoa_protocol::FeatureGroupId), Vec<u8>)>(body))
         }

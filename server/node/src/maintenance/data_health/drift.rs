@@ -42,6 +42,8 @@ pub(crate) struct Comparison {
 impl DataHealthMonitor {
     /// The training sets, without profiles, whose views are due for a comparison, and the time until the next call.
     pub(crate) async fn due_drift_comparisons(&self) -> (Vec<TrainingSet>, Duration) {
+        // Every node calls this regularly, whether it leads or not.
+        self.remove_dropped_trends().await;
         // Older nodes would audit the samples, and list this node as a reader.
         let is_supported = self.ctx.state().cluster_version >= QUALITY_VERSION;
         let state = match self.table.metadata_replica().filter(|replica| is_supported && replica.is_leader()) {

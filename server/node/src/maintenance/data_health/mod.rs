@@ -1,6 +1,6 @@
 //! The data health report. See `docs/internals/data-health.md`.
 //!
-//! This service owns the last evaluation and the drift results. It runs no loop: the metadata leader evaluates the
+//! This service owns the last evaluation and the drift results with their trends. It runs no loop: the metadata leader evaluates the
 //! report when it is requested or scraped, so an idle cluster does nothing. It only observes, and changes no rows or
 //! metadata. Start at [`DataHealthMonitor::evaluate`].
 
@@ -17,6 +17,7 @@ mod pipelines;
 mod sampling;
 mod scope;
 mod tables;
+mod trends;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -35,6 +36,7 @@ use stoa_raft::metadata::ClusterMetadata;
 use self::drift::Comparisons;
 use self::findings::Findings;
 use self::scope::Scope;
+use self::trends::TrendFiles;
 use super::federation::FederationEndpoint;
 use crate::access::gate::Readers;
 use crate::context::{NodeContext, lock};
@@ -69,6 +71,7 @@ pub(crate) struct DataHealthMonitor {
     readers: Arc<Readers>,
     federation: Arc<FederationEndpoint>,
     drift: Mutex<Comparisons>,
+    trends: TrendFiles,
     /// Held while the whole cluster is evaluated.
     evaluating: tokio::sync::Mutex<()>,
     /// The last evaluation of the whole cluster, and when it began.
@@ -92,6 +95,7 @@ impl DataHealthMonitor {
             readers: readers.clone(),
             federation: federation.clone(),
             drift: Mutex::default(),
+            trends: TrendFiles::new(metadata.ctx.env.disk.clone()),
             evaluating: tokio::sync::Mutex::default(),
             last: Mutex::default(),
         })

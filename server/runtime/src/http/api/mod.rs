@@ -91,6 +91,7 @@ pub(super) fn routes(routes: Routes) -> Routes {
         (routes!(usage::group_examples), Authenticated, Inspection),
         (routes!(statistics::view_statistics), Authenticated, Inspection),
         (routes!(statistics::group_statistics), Authenticated, Inspection),
+        (routes!(statistics::view_trends), Authenticated, Inspection),
         (routes!(records::list_training_sets), Authenticated, Catalog),
         (routes!(records::list_histories), Authenticated, Catalog),
         (routes!(records::list_loads), Authenticated, Lookup),
