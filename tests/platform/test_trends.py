@@ -38,6 +38,7 @@ def nodes_with_files(cluster: Cluster) -> set[str]:
     return {file.parents[1].name for file in cluster.dir.glob("node-*/trends/*")}
 
 
+@pytest.mark.full
 def test_checks_are_kept_for_those_who_may_read_them_until_the_view_is_dropped(cluster: Cluster) -> None:
     owner = monitor(cluster)
     first = {name: points[0] for name, points in until(lambda: trends(cluster, owner)).items()}

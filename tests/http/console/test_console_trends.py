@@ -9,9 +9,9 @@ import pytest
 from playwright.sync_api import Page, expect
 
 import test_console
-from cluster import Cluster
+from cluster import Cluster, until
 from test_console import AXE, check_accessibility, open_tab, press, region
-from trend_files import MAJOR, MODERATE, NONE, Point, encode
+from trend_files import MAJOR, MODERATE, NONE, Point, encode, find_view_ids
 
 HOUR_US = 3_600_000_000
 LONG = "days_since_the_last_order_that_was_delivered_late_to_a_customer"
@@ -51,13 +51,12 @@ def checks() -> dict[str, list[Point]]:
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with Cluster(tmp_path_factory.mktemp("console_trends"), http="guests: true", partitions=1) as cluster:
         cluster.apply(CATALOG)
-        # No interface reveals the view's ID. Nodes ignore the files for other IDs, because those name the wrong view.
         stored = checks()
-        files = {view_id: encode(view_id, "lab", "rank", stored) for view_id in range(1, 40)}
-        for node in cluster.processes:
-            (directory := cluster.dir / f"node-{node}/trends").mkdir()
-            for view_id, content in files.items():
-                (directory / str(view_id)).write_bytes(content)
+        for view_id in until("the view's ID", lambda: find_view_ids(cluster.dir / "node-1", "lab", "rank")):
+            for node in cluster.processes:
+                (directory := cluster.dir / f"node-{node}/trends").mkdir(exist_ok=True)
+                (directory / str(view_id)).write_bytes(encode(view_id, "lab", "rank", stored))
+        assert cluster.ask("GET", "/v1/views/lab/rank@1/trends").json()["features"]
         yield cluster
 
 

@@ -1,8 +1,10 @@
 """Encodes trends as docs/internals/data-health.md specifies, so that a test can start with months of checks."""
 
+import re
 import struct
 import zlib
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import NamedTuple
 
 NONE, MODERATE, MAJOR = 10, 30, 40
@@ -15,6 +17,13 @@ class Point(NamedTuple):
     psi: float | None
     null_share: float | None
     mean: float | None
+
+
+def find_view_ids(data_directory: Path, project: str, name: str) -> set[int]:
+    """No interface reveals a view's ID, but it precedes the name in the metadata cache. So do some other bytes."""
+    cache = b"".join(file.read_bytes() for file in data_directory.glob("root-*") if not file.suffix)
+    pattern = b"(.{8})" + re.escape(_string(project) + _string(name) + struct.pack("<I", 1))
+    return {int.from_bytes(found, "little") for found in re.findall(pattern, cache, re.DOTALL)}
 
 
 def encode(view_id: int, project: str, name: str, features: Mapping[str, Sequence[Point]]) -> bytes:
