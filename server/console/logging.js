@@ -11,11 +11,16 @@ export const isLog = ({ entity }) => entity === "stoa_log_row";
 export async function logOfView(view) {
   // The rest of the page does not need the metadata leader, so it waits only briefly.
   const exported = send(`definitions?${query({ kind: "view", name: view })}`, { headers: { "Stoa-Deadline-Ms": "3000" } });
-  const yaml = await exported.then((response) => response.text()).catch(() => "");
+  const yaml = await exported.then((response) => response.text()).catch(() => null);
+  const log = view.replace("@", "_log@");
+  if (yaml === null) {
+    const hasLog = await ask(`groups/${log}`).then(isLog, () => false);
+    return hasLog && [link("group", log), " ", h("span", "muted", "(setting unavailable)")];
+  }
   // The value is on the same line, or on the indented lines below it.
   const setting = /^logging:(.*(?:\n[ -].*)*)/m.exec(yaml)?.[1].trim();
   if (!setting) return null;
-  return [link("group", view.replace("@", "_log@")), setting !== "true" && [" ", h("code", "", setting.replaceAll('"', ""))]];
+  return [link("group", log), setting !== "true" && [" ", h("code", "", setting.replaceAll('"', ""))]];
 }
 
 /** The view whose answers a feature group holds, or nothing if it is not a log. @param {Description} described */

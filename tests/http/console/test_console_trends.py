@@ -116,6 +116,10 @@ def test_a_view_and_its_log_link_to_each_other(page: Page, cluster: Cluster) -> 
     expect(page.get_by_role("button", name="Add a feature")).to_have_count(0)
     back.get_by_role("link", name="lab/rank@1").click()
     expect(setting).to_be_visible()
+    page.route("**/v1/definitions?*", lambda route: route.fulfill(status=503))
+    page.reload()
+    expect(setting).to_have_text("lab/rank_log@1 (setting unavailable)")
+    page.unroute("**/v1/definitions?*")
 
     cluster.apply(VIEW % (FEATURES, "name: retired, logging: true"))
     page.goto("/#/view/lab/retired@1")
