@@ -13,6 +13,7 @@ from ._client import Client, connect
 from ._group import Group
 from ._loads import Load
 from ._local import LocalClient, local
+from ._log import Log
 from ._positions import without_timeline
 from ._reports import Applied, BadRow, Change, ErasureStatus, Loss, Plan, Receipt, WriteReport
 from ._rollback import RollbackReport
@@ -87,6 +88,7 @@ __all__ = [
     "InvalidInput",
     "Load",
     "LocalClient",
+    "Log",
     "Lookup",
     "Loss",
     "NotFound",

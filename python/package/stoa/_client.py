@@ -15,6 +15,7 @@ from ._catalog import Definitions
 from ._group import Group
 from ._imports import importing
 from ._link import Link
+from ._log import Log
 from ._progress import Progress
 from ._reports import Applied, ErasureStatus, Plan, Receipt
 from ._settings import DEV_DIRECTORY, Settings, dev_cluster_settings
@@ -98,6 +99,10 @@ class Client:
         group = Group(self._link, name, partial(_open_group, name))
         self._link.warn_deprecated(group._open().deprecation())
         return group
+
+    def log(self, view: str | FeatureView) -> Log:
+        """The logged requests of a view, like `View.log`. The view may have been dropped."""
+        return Log(self._link, view if isinstance(view, str) else view.full_name)
 
     def apply(self, *definitions: Definitions | Iterable[Definitions], delete: bool = False) -> Applied:
         """Applies definitions atomically. Accepts objects, YAML strings, .yaml and .py files, and directories.

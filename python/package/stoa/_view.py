@@ -17,6 +17,7 @@ from ._imports import importing
 from ._inputs import request_inputs
 from ._keys import index_of, key_lists, microseconds
 from ._link import Handle
+from ._log import Log
 from ._progress import Progress
 from ._unavailable import UnavailableAnswer
 from .errors import InvalidInput, NotFound, Unavailable, _from_code, _from_message
@@ -51,6 +52,11 @@ class View(Handle[_native.View]):
     def inputs(self) -> dict[str, str]:
         """The names and types of the request inputs that the view's on-demand features need."""
         return dict(self._open().inputs())
+
+    @property
+    def log(self) -> Log:
+        """The view's logged requests, for training sets, skew and drift."""
+        return Log(self._link, self.name)
 
     def get(
         self,

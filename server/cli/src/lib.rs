@@ -118,7 +118,7 @@ enum Command {
     History(history::HistoryCommand),
     /// Join labels with the values that a view's features had at each label's time.
     TrainingSet(training_set::TrainingSetCommand),
-    /// Compare the online values of a view with its history, and explain the differences.
+    /// Compare the online or logged values of a view with its history, and explain the differences.
     Compare(compare::CompareCommand),
     /// Write the rows of a feature group to a Parquet file.
     Dump(dump::DumpCommand),

@@ -45,6 +45,7 @@ pub use metadata::external_record::ExternalRecord;
 pub use node::{Hosted, Node};
 pub use placement::controller::PlacementOptions;
 pub use placement::scaling::Scaling;
+pub use reads::statistics::measures::measure_values;
 pub use replicas::hosting;
 pub use requests::fast_path::too_many_reads;
 pub use stoa_cluster::capacity::{CapacityPolicy, KEYS_PER_CORE_PER_S, ScheduledMinimum};

@@ -1,7 +1,7 @@
 """History in Delta Lake tables, and the training sets that are built from it.
 
-Callers reach this package through `Group.history` (`_history.py`), `View.training_set`, `View.scoring_set` and the
-commands in `__main__.py`. Each folder imports only folders that are listed above it:
+Callers reach this package through `Group.history` (`_history.py`), `View.training_set`, `View.scoring_set`, `Log` and
+the commands in `__main__.py`. Each folder imports only folders that are listed above it:
 
     _tables     the table format, storage and commits
     _engines    DuckDB and Spark
@@ -13,6 +13,7 @@ commands in `__main__.py`. Each folder imports only folders that are listed abov
     _training   training sets
     _scoring    scoring sets
     _fitting    the constants of encoders
+    _logs       training sets, skew and drift from the logs of views
 
 The folders' `__init__.py` files import nothing, so that Arrow, Delta Lake, DuckDB and Spark load only when needed.
 """

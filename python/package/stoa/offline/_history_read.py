@@ -13,13 +13,11 @@ from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
-from .. import _native
 from .._arrow import type_of
 from .._group import Group
 from .._progress import Meter, Progress
 from .._terminal import print_text
-from .._view import View
-from ..errors import Conflict, Forbidden, InvalidInput
+from ..errors import Conflict, InvalidInput
 from ._engines.duckdb import DuckDB
 from ._erasure.pending_erasures import hide_erased
 from ._queries.history_query import HistoryQuery, Selected
@@ -29,7 +27,7 @@ from ._tables.pins import Pin, retry_lost_files
 from ._tables.schema import ORIGIN, TIME, FeatureSpec, GroupSpec
 from ._tables.segments import END_US, START_US
 from ._tables.table import Table
-from ._training.build import _read_any_key, output_path
+from ._training.build import authorize_history, output_path
 from ._training.history_labels import try_record_export
 from ._training.history_rows import HistoryReport, HistoryRows
 from ._training.time_option import Time, parse_time
@@ -53,13 +51,15 @@ class Options:
     memory_limit: int | str | None
     progress: Progress = True
     spark: Any = None
+    skips_removed: bool = False
+    """Whether a start that retention has passed moves to the oldest retained time, instead of being an error."""
 
 
 def read(group: Group, start: Time, end: Time, options: Options) -> Any:
     native = group._reopen()
     start_us, end_us = _range_of(start, end, native.now_us())
     names = [one.name for one in _features(GroupSpec(native.definition()), options.columns)]
-    _authorize(group, native, names)
+    authorize_history(group, native, names)
     with closing(Meter(options.progress)) as meter, closing(_engine(options, meter)) as engine:
         table = current_tables(group._link, [group.name], wait=options.wait, meter=meter)[group.name]
         # Fetched after the table, so that its types are wide enough for all rows.
@@ -72,8 +72,10 @@ def read(group: Group, start: Time, end: Time, options: Options) -> Any:
         pin, gaps = Pin.of(table), list(table.state.gaps)
 
         def select() -> Selected:
-            _check_retention(table, start_us)
-            return HistoryQuery(engine, pin, start_us, end_us).run(features)
+            retained_us = table.state.retained_from_us if options.skips_removed else None
+            first_us = start_us if retained_us is None else max(start_us, retained_us)
+            _check_retention(table, first_us)
+            return HistoryQuery(engine, pin, first_us, end_us).run(features)
 
         found = retry_lost_files({group.name: pin}, select)
         unwritten = {fields[f"_value_{at}"].name: count for at, count in found.unwritten.items()}
@@ -137,27 +139,6 @@ def _fields(spec: GroupSpec, features: Sequence[FeatureSpec], rename: Mapping[st
         if not (new and isinstance(new, str)) or renamed.count(new) > 1:
             raise InvalidInput(f"cannot rename {old} to {new!r}; choose a name that no other column has")
     return {column: field.with_name(name) for (column, field), name in zip(fields.items(), renamed, strict=True)}
-
-
-def _authorize(group: Group, native: _native.Group, features: list[str]) -> None:
-    """Has the cluster check access to the features, and a role in the project. A grant is not enough to list keys."""
-    connection = group._link.for_project(group.name)
-    try:
-        _native.list_loads(connection, group.name)
-    except Forbidden:
-        raise Forbidden(
-            f"reading the history of {group.name} lists its keys, which needs a role in its project; ask an owner for "
-            "the reader role"
-        ) from None
-    if not features:
-        personal = native.personal_features()
-        features = [min(group.features, key=lambda name: name in personal)]
-    try:
-        _read_any_key(View(group._link, group.name, lambda _: connection.join([(native, features)])))
-    except Conflict:
-        # A node checks permissions before it refuses a feature group that serves no reads.
-        if not _native.unserved(native):
-            raise
 
 
 def _check_gaps(table: Table) -> None:

@@ -1,18 +1,26 @@
 //! `stoa statistics`: the distribution of each feature, and its drift from a training set.
 
-use anyhow::bail;
+use std::path::PathBuf;
+use std::process::Stdio;
+
+use anyhow::{Context, bail};
 use clap::Args;
 use stoa_client::WriteError;
 use stoa_protocol::escape;
 use stoa_protocol::{ErrorCode, text};
-use stoa_runtime::statistics::{Drift, DriftLevel, FeatureReport, FeatureStatistics, Measure, Report, Target};
+use stoa_runtime::statistics::{
+    Drift, DriftLevel, FeatureReport, FeatureStatistics, LogSample, Measure, Report, Target,
+};
 
 use crate::common::format::new_table;
+use crate::common::logged::LogArgs;
 use crate::common::options::Options;
+use crate::common::python;
 
 const EXAMPLES: &str = "Examples:
   stoa statistics shop/products@1
-  stoa statistics shop/rank@1 --against shop/march";
+  stoa statistics shop/rank@1 --against shop/march
+  stoa statistics shop/rank@1 --against shop/march --log";
 
 /// The most frequent values that the table shows.
 const VALUES_SHOWN: usize = 3;
@@ -34,11 +42,30 @@ pub struct StatisticsCommand {
     #[arg(long, value_name = "PROJECT/NAME")]
     against: Option<String>,
     #[command(flatten)]
+    logged: LogArgs,
+    /// A file with a sample of the log that the Python package has already drawn.
+    #[arg(long, hide = true, conflicts_with = "log")]
+    log_sample: Option<PathBuf>,
+    #[command(flatten)]
     options: Options,
 }
 
 impl StatisticsCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
+        if let Some(path) = &self.log_sample {
+            return self.report_log(&std::fs::read(path)?).await;
+        }
+        if self.logged.check()? {
+            let mut job = python::job("sample_log", &self.logged)?;
+            (job["view"], job["features"]) = (self.name.clone().into(), self.features.clone().into());
+            let drawn = python::command(&self.options.connect, job)?.stderr(Stdio::inherit()).output()?;
+            return match drawn.status.code() {
+                Some(0) => self.report_log(&drawn.stdout).await,
+                // The job has printed its error.
+                Some(_) => Ok(1),
+                None => bail!("cannot sample the log: {}", drawn.status),
+            };
+        }
         let client = crate::common::locate::client_or_local(&self.options.connect, &self.name).await?;
         let (group, view);
         let target = match if self.view { None } else { Some(client.group(&self.name).await) } {
@@ -56,6 +83,15 @@ impl StatisticsCommand {
             }
         };
         let found = stoa_runtime::statistics::report(&client, target, &self.features, self.against.as_deref()).await?;
+        self.options.print(&found, &report(&found))?;
+        Ok(0)
+    }
+
+    async fn report_log(&self, sample: &[u8]) -> anyhow::Result<u8> {
+        let sample: LogSample = serde_json::from_slice(sample).context("reading the sample of the log")?;
+        let client = crate::common::locate::client_for(&self.options.connect, &self.name).await?;
+        let view = client.view(&self.name).await?;
+        let found = sample.report(&client, view.plan_with_hidden(), self.against.as_deref()).await?;
         self.options.print(&found, &report(&found))?;
         Ok(0)
     }

@@ -4,6 +4,7 @@ pub(crate) mod confirm;
 pub(crate) mod file_format;
 pub(crate) mod format;
 pub(crate) mod locate;
+pub(crate) mod logged;
 pub(crate) mod options;
 pub(crate) mod python;
 pub(crate) mod table;

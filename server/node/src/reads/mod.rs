@@ -15,7 +15,7 @@ pub(crate) mod multi_partition;
 mod read_index;
 mod refresh;
 mod sampling;
-mod statistics;
+pub(crate) mod statistics;
 pub(crate) mod stopped_mirrors;
 pub(crate) mod streams;
 mod unwritten;

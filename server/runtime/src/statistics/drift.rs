@@ -47,7 +47,7 @@ pub(super) fn assess(
 ) -> (Drift, Option<DriftCause>) {
     let values = compare_values("values", ty, &sampled.live, sampled, baseline);
     let psi = values.last().and_then(|finding| finding.psi);
-    let mut findings = Vec::from_iter(rows::compare(&sampled.live, baseline));
+    let mut findings = Vec::from_iter(rows::compare(&sampled.live, baseline).filter(|_| !sampled.is_logged));
     findings.extend(unrecorded(ty, baseline).map(Finding::older_profile));
     if sampled.lacks_details && baseline.has_details() {
         let message = "A node is too old to sample this feature in detail; upgrade all nodes.";

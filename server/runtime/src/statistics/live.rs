@@ -24,6 +24,8 @@ pub(super) struct Sampled {
     pub is_total: bool,
     /// Whether it is in its feature group's `ignore_drift`.
     pub is_ignored: bool,
+    /// Whether the values are from a log, whose size says nothing about lost rows.
+    pub is_logged: bool,
 }
 
 /// The merged [`FeatureDetails`].

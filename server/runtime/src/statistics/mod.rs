@@ -3,6 +3,7 @@
 //! | File | Purpose |
 //! |---|---|
 //! | `live.rs` | Merges the nodes' samples of a feature |
+//! | `logged.rs` | Takes the sample from a view's log instead |
 //! | `profile.rs` | Reads a training set's profile |
 //! | `histogram.rs` | Chooses the bins that are displayed |
 //! | `drift.rs` | Chooses the comparisons for a feature |
@@ -17,6 +18,7 @@ mod distribution;
 mod drift;
 mod histogram;
 mod live;
+mod logged;
 mod profile;
 mod rare;
 mod rows;
@@ -40,6 +42,7 @@ pub use self::cause::DriftCause;
 pub use self::drift::{Drift, DriftLevel};
 pub use self::histogram::Bin;
 use self::live::{Live, Sampled};
+pub use self::logged::LogSample;
 use self::profile::Baseline;
 
 /// The quantiles in a [`Summary`], in percent.
@@ -243,7 +246,7 @@ pub async fn report<T: Transport>(
         }
     }
     let ignored = match (target, against) {
-        (Target::View(_), Some(_)) => ignored_by_view(client, &name).await?,
+        (Target::View(_), Some(_)) => ignored_by(client, Subject::View, &name).await?,
         _ => Vec::new(),
     };
     let (samples, complete) = sample(client, target, &columns, &baselines, 1).await?;
@@ -263,12 +266,9 @@ pub async fn report<T: Transport>(
         lacks_counts |= baseline.is_some_and(|baseline| baseline.online_rows.is_none());
         let assess = |baseline| drift::assess(column.ty, sampled, larger.get(&column.source), baseline);
         let (drift, cause) = baseline.map(assess).unzip();
+        let statistics = FeatureStatistics::new(&column.name, column.ty, &sampled.live, baseline, drift);
         let is_ignored = sampled.is_ignored || ignored.contains(&column.name);
-        features.push(FeatureReport {
-            statistics: FeatureStatistics::new(&column, &sampled.live, baseline, drift),
-            drift_cause: cause.flatten().map(|cause| DriftCause { ignored: cause.ignored || is_ignored, ..cause }),
-            is_ignored,
-        });
+        features.push(FeatureReport::new(statistics, cause.flatten(), is_ignored));
         tokio::task::yield_now().await;
     }
     let mut notes = Vec::from_iter(lacks_counts.then(|| NO_ROW_COUNT.to_owned()));
@@ -293,8 +293,13 @@ fn hidden_note(view: &ViewPlan) -> Option<String> {
     (!names.is_empty()).then(|| format!("Hidden features are left out; see the statistics of {names}."))
 }
 
-async fn ignored_by_view<T: Transport>(client: &Client<T>, view: &str) -> Result<Vec<String>, AdminError> {
-    let subject = Subject::View(FullName::parse("a view", view)?);
+/// The `ignore_drift` of a view or feature group.
+async fn ignored_by<T: Transport>(
+    client: &Client<T>,
+    kind: fn(FullName) -> Subject,
+    name: &str,
+) -> Result<Vec<String>, AdminError> {
+    let subject = kind(FullName::parse("a view or feature group", name)?);
     let mut found = client.definitions_extended(&[DefinitionId::Of(subject.clone())]).await?;
     Ok(found.extensions.remove(&subject).unwrap_or_default().value::<IgnoreDrift>()?.unwrap_or_default().features)
 }
@@ -326,7 +331,8 @@ impl Column {
     }
 }
 
-/// The training set's distribution for each of the columns that it has, by name.
+/// The training set's distribution for each of the columns that it has, by name. For the training set's own view, those
+/// of the inputs and on-demand features are included.
 async fn baselines<T: Transport>(
     client: &Client<T>,
     training_set: &str,
@@ -353,7 +359,12 @@ async fn baselines<T: Transport>(
         let name = names.iter().find(|name| **name == column.name).or(names.first())?;
         Some((column.name.clone(), profiled.get(name)?.clone()))
     };
-    Ok(columns.iter().filter_map(baseline).collect())
+    let mut found: BTreeMap<_, _> = columns.iter().filter_map(baseline).collect();
+    if set.view.to_string() == target {
+        let stored = BTreeSet::from_iter(names.values().flatten().chain(columns.iter().map(|column| &column.name)));
+        found.extend(profiled.into_iter().filter(|(name, _)| !stored.contains(name)));
+    }
+    Ok(found)
 }
 
 /// The samples of the columns that the caller may read, and whether they cover all partitions. Each consists of up to
@@ -399,10 +410,15 @@ async fn sample<T: Transport>(
     }
 }
 
-fn merge(samples: &mut BTreeMap<Source, Sampled>, group: &FeatureGroup, sample: &Sample) {
+/// The positions of the lifetime counts, sums and maximums.
+fn totals_of(group: &FeatureGroup) -> Vec<u16> {
     let grows = |function| matches!(function, Function::Count | Function::Sum | Function::Max);
     let totals = group.aggregates().filter(|(_, of)| of.is_lifetime() && grows(of.function));
-    let totals: Vec<u16> = totals.map(|(at, _)| at).collect();
+    totals.map(|(at, _)| at).collect()
+}
+
+fn merge(samples: &mut BTreeMap<Source, Sampled>, group: &FeatureGroup, sample: &Sample) {
+    let totals = totals_of(group);
     for (part, feature) in sample.parts.iter().flat_map(|part| part.features.iter().map(move |of| (part, of))) {
         let at = feature.feature;
         let sampled = samples.entry((group.id, at)).or_insert_with(|| Sampled {
@@ -424,9 +440,16 @@ fn is_denial(error: &AdminError) -> bool {
     matches!(error, AdminError::Rejected { error, .. } if error.to_body().code == ErrorCode::Forbidden)
 }
 
+impl FeatureReport {
+    fn new(statistics: FeatureStatistics, cause: Option<DriftCause>, is_ignored: bool) -> Self {
+        let drift_cause = cause.map(|cause| DriftCause { ignored: cause.ignored || is_ignored, ..cause });
+        Self { statistics, drift_cause, is_ignored }
+    }
+}
+
 impl FeatureStatistics {
-    fn new(column: &Column, live: &Live, baseline: Option<&Baseline>, drift: Option<Drift>) -> Self {
-        let kind = match column.ty {
+    fn new(name: &str, ty: FeatureType, live: &Live, baseline: Option<&Baseline>, drift: Option<Drift>) -> Self {
+        let kind = match ty {
             FeatureType::Bool | FeatureType::String => Measure::Category,
             FeatureType::Date => Measure::Date,
             FeatureType::Timestamp => Measure::Timestamp,
@@ -436,14 +459,14 @@ impl FeatureStatistics {
             _ => Measure::Number,
         };
         Self {
-            name: column.name.clone(),
-            r#type: column.ty.to_string(),
+            name: name.into(),
+            r#type: ty.to_string(),
             kind,
             stored: live.stored,
             expired: live.expired,
             live: live.summary(),
             training: baseline.map(|baseline| baseline.summary.clone()),
-            histogram: histogram::bins(column.ty, live, baseline),
+            histogram: histogram::bins(ty, live, baseline),
             values: if kind == Measure::Category { frequencies(live, baseline) } else { Vec::new() },
             drift,
         }

@@ -9,13 +9,12 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
-from ... import _native
-from ..._arrow import record_batch, type_of
+from ..._arrow import type_of
 from ..._inputs import input_values
 from ..._keys import is_spark_frame
 from ...errors import InvalidInput
 from .._training.label_values import find_inputs
-from .._training.on_demand import BATCH_ROWS, inputs_of
+from .._training.on_demand import BATCH_ROWS, input_array, inputs_of
 from .._training.training_set import TrainingSet
 from .distribution import Distribution
 
@@ -47,6 +46,7 @@ def fit_rows(training: Any, rows: Any) -> FitRows:
 class _DuckDBRows:
     def __init__(self, training: TrainingSet, rows: Any) -> None:
         self._training, self.name, self.view = training, training.name, training._view
+        self.view = self.view.get("logged_view") or self.view
         self._mask = np.ones(len(training), bool) if rows is None else np.asarray(rows)
         if self._mask.dtype != bool or self._mask.shape != (len(training),):
             raise InvalidInput(f"rows must have True or False for each of the {len(training):,} labels")
@@ -57,7 +57,7 @@ class _DuckDBRows:
         self.count = int(self._mask.sum())
 
     def distribution(self, column: str, kind: str) -> Distribution:
-        if column in inputs_of(self.view):
+        if column in inputs_of(self._training._view):
             values = input_values(column, kind, compress(self._training._labels.values(column), self._mask))
             return _of_input(column, kind, Counter(values))
         found = self._query(f'SELECT "{column}", count(*) FROM data GROUP BY 1')
@@ -101,9 +101,6 @@ class _SparkRows:
 
 
 def _of_input(name: str, kind: str, counts: Mapping[Any, int]) -> Distribution:
-    """Labels can have an input in any form that reads accept, so the evaluator converts it."""
-    feature = {"name": "output" if name == "value" else "value", "type": "", "expression": f'"{name}"', "stored": ()}
-    definition, given = {"inputs": [[name, kind]], "features": [feature]}, input_values(name, kind, counts)
-    batches = (given[start : start + BATCH_ROWS] for start in range(0, len(given), BATCH_ROWS))
-    parts = [record_batch(_native.evaluate(definition, [], [batch], [0] * len(batch)))[0] for batch in batches]
+    given = input_values(name, kind, counts)
+    parts = [input_array(kind, given[start : start + BATCH_ROWS]) for start in range(0, len(given), BATCH_ROWS)]
     return Distribution.of(pa.concat_arrays(parts), pa.array(list(counts.values())))

@@ -90,12 +90,13 @@ def _delays_us(view: Mapping[str, Any], given: Any, current: Sequence[str]) -> d
             raise InvalidInput(f"delay names {group} twice; remove one")
         if group in current:
             raise InvalidInput(f"both delay and current_values apply to {group}; choose one")
-        delays[group] = _parse_delay(duration)
+        delays[group] = parse_duration("delay", duration)
     groups = (group["name"] for group in view["groups"] if group["name"] not in current)
     return {group: us for group in groups if (us := delays.get(group, delays.get(_OTHERS, 0)))}
 
 
-def _parse_delay(given: Any) -> int:
+def parse_duration(what: str, given: Any) -> int:
+    """In microseconds. `what` is the option's name, for errors."""
     delay_us = -1
     if isinstance(given, timedelta):
         delay_us = given // timedelta(microseconds=1)
@@ -105,7 +106,7 @@ def _parse_delay(given: Any) -> int:
         delay_us = 0
     if not 0 <= delay_us <= _DELAY_DAYS_MAX * _UNITS_US["d"]:
         raise InvalidInput(
-            f"the delay is {given!r}; expected a duration from 0s to {_DELAY_DAYS_MAX}d as a whole number with one "
+            f"the {what} is {given!r}; expected a duration from 0s to {_DELAY_DAYS_MAX}d as a whole number with one "
             f"unit ({', '.join(_UNITS_US)}), such as 90m"
         )
     return delay_us

@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING, Any
 
 from ... import _native
 from ..._file_options import LabelFile
+from ..._group import Group
 from ..._keys import is_spark_frame
 from ..._link import Link
 from ..._progress import Meter, Progress
 from ..._terminal import print_line, print_text
 from ..._view import View
-from ...errors import Conflict, InvalidInput, NotFound
+from ...errors import Conflict, Forbidden, InvalidInput, NotFound
 from .._erasure.pending_erasures import hide_erased
 from .._queries.visibility import Visibility, delay_of_flags
 from .._tables.locate import current_tables, reported_table, statuses_of
@@ -32,9 +33,11 @@ from .export import absolute_path
 from .history_labels import LabelSource, OwnRows, check_history_labels, try_record_export
 from .job import Job
 from .labels import SavedLabels
+from .log_training_set import LogJob, LogTrainingSet, is_log
 from .named import Recipe, SavedTrainingSet
 from .roles import direct_view, roles_of
 from .served_ttls import with_earlier_ttls
+from .spooled_rows import SpooledRows
 
 if TYPE_CHECKING:
     from ..._client import Client
@@ -74,10 +77,11 @@ def build(link: Link, view: View, labels: Any, time: str, options: Options) -> A
     visibility = options.visibility(definition)
     own_rows = check_history_labels(labels, definition, time, visibility)
     source = LabelSource.of(labels, definition)
+    if isinstance(labels, LogTrainingSet):
+        labels, source = labels._as_labels(definition), labels._source
     name = None if options.name is None else named.full_name(options.name, definition["name"])
     with _start(definition, labels, time, options) as (job, meter):
-        saved = next((one for one in named.list_saved(link, near=name) if one.name == name), None) if name else None
-        if saved:
+        if saved := _find_saved(link, name):
             recipe = Recipe.read(saved)
             _check_same_request(saved, recipe, definition, time, visibility, job)
             return _rejoin(link, saved.name, replace(recipe, source=source or recipe.source), definition, job, own_rows)
@@ -109,9 +113,39 @@ def build(link: Link, view: View, labels: Any, time: str, options: Options) -> A
         return _result(link, job, definition, name, source)
 
 
+def build_from_log(
+    link: Link, log: Group, definition: dict[str, Any], labels: SpooledRows, source: LabelSource, options: Options
+) -> Any:
+    """`definition` is a `log_definition`. The labels were just read from the log, so the archiver has their rows."""
+    authorize_history(log, log._open(), list(log.features))
+    time, visibility = log._open().definition()["event_time"], Visibility()
+    name = None if options.name is None else named.full_name(options.name, definition["name"])
+    if name and not definition["logged_view"]:
+        raise InvalidInput(f"a named training set belongs to a view, and {definition['name']} was dropped; omit name")
+    with _start(definition, labels, time, options) as (job, meter):
+        if saved := _find_saved(link, name):
+            recipe = Recipe.read(saved)
+            _check_same_request(saved, recipe, definition, time, visibility, job)
+            return _rejoin(link, saved.name, recipe, definition, job)
+        tables = current_tables(link, [log.name], wait=False, meter=meter)
+        hide_erased(link, tables.values())
+        pins = {log.name: Pin.of(tables[log.name])}
+        joined = job.join(definition, pins, visibility)
+        _check_retention(tables, job, visibility)
+        job.diagnose(pins, visibility)
+        if name:
+            recipe = replace(Recipe.of(definition, time, visibility, pins, joined), source=source)
+            named.save(link, name, recipe, job, tables[log.name])
+        return _result(link, job, definition, name, source)
+
+
 def reproduce(client: "Client", name: str, options: Options) -> Any:
     saved = named.find(client._link, name)
     definition, recipe = authorize(client.view(saved.view)), Recipe.read(saved)
+    if is_log(recipe.view):
+        log = client.group(recipe.view["groups"][0]["name"])
+        authorize_history(log, log._open(), [column["name"] for column in recipe.view["columns"]])
+        definition = recipe.view
     with _start(recipe.view, SavedLabels(saved.storage, recipe.labels), recipe.time, options) as (job, _):
         return _rejoin(client._link, saved.name, recipe, definition, job)
 
@@ -132,6 +166,27 @@ def authorize(view: View, *, as_served: bool = False) -> dict[str, Any]:
         if as_served:
             raise Conflict(f"an as-served training set needs served features: {error}") from None
     return view._open().definition()
+
+
+def authorize_history(group: Group, native: _native.Group, features: list[str]) -> None:
+    """Has the cluster check access to the features, and a role in the project. A grant is not enough to list keys."""
+    connection = group._link.for_project(group.name)
+    try:
+        _native.list_loads(connection, group.name)
+    except Forbidden:
+        raise Forbidden(
+            f"reading the history of {group.name} lists its keys, which needs a role in its project; ask an owner for "
+            "the reader role"
+        ) from None
+    if not features:
+        personal = native.personal_features()
+        features = [min(group.features, key=lambda name: name in personal)]
+    try:
+        _read_any_key(View(group._link, group.name, lambda _: connection.join([(native, features)])))
+    except Conflict:
+        # A node checks permissions before it refuses a feature group that serves no reads.
+        if not _native.unserved(native):
+            raise
 
 
 def run_command(client: "Client", job: Mapping[str, Any]) -> int:
@@ -176,16 +231,23 @@ def _read_any_key(view: View) -> None:
     view.get(keys, inputs=dict.fromkeys(view.inputs), timeout=_AUTHORIZE_TIMEOUT_S)
 
 
+def _find_saved(link: Link, name: str | None) -> SavedTrainingSet | None:
+    return next((one for one in named.list_saved(link, near=name) if one.name == name), None) if name else None
+
+
 @contextmanager
 def _start(view: Mapping[str, Any], labels: Any, time: str, options: Options) -> Iterator[tuple[Job, Meter]]:
     session = labels.sparkSession if is_spark_frame(labels) else options.spark
     with closing(Meter(options.progress)) as meter:
         if session is None:
-            job: Job = DuckDBJob(view, labels, time, options.memory_limit, meter)
+            job: Job = (LogJob if is_log(view) else DuckDBJob)(view, labels, time, options.memory_limit, meter)
+        elif is_log(view):
+            raise InvalidInput("a training set from a log is joined on DuckDB; omit spark, and use to_parquet()")
         else:
             from .spark_job import SparkJob
 
             job = SparkJob(session, view, labels, time)
+        job.keeps_inputs = options.name is not None
         try:
             yield job, meter
         except BaseException:
@@ -229,15 +291,21 @@ def _warn(
 def _result(link: Link, job: Job, view: Mapping[str, Any], name: str | None, source: LabelSource | None) -> Any:
     def record_export(path: str) -> None:
         # In this order, the cluster merges the two records.
-        if source and not try_record_export(link, source.group, source.entity, path):
-            warnings.warn(
-                f"erasure receipts for {source.entity} will not list {path}, whose labels are from {source.group}. "
-                "Recording it needs that feature group, a role in its project and upgraded nodes; track it yourself",
-                stacklevel=4,
-            )
-        link.for_project(view["name"]).record_export(view["name"], path, name)
+        for one in filter(None, (source and source.outcomes, source)):
+            if not try_record_export(link, one.group, one.entity, path):
+                warnings.warn(
+                    f"erasure receipts for {one.entity} will not list {path}, whose labels are from {one.group}. "
+                    "Recording it needs that feature group, a role in its project and upgraded nodes; "
+                    "track it yourself",
+                    stacklevel=4,
+                )
+        if not is_log(view) or view["logged_view"]:
+            link.for_project(view["name"]).record_export(view["name"], path, name)
 
-    return job.result(name, record_export)
+    result = job.result(name, record_export)
+    if isinstance(result, LogTrainingSet):
+        result._source = source
+    return result
 
 
 def _check_same_request(
@@ -245,6 +313,8 @@ def _check_same_request(
 ) -> None:
     if saved.view != view["name"]:
         difference = f"the view {saved.view}"
+    elif is_log(recipe.view) != is_log(view):
+        difference = "logged values" if is_log(recipe.view) else "values from history"
     elif recipe.view.get("on_demand") != view.get("on_demand"):
         difference = "other on-demand features"
     elif (recipe.time, recipe.visibility) != (time, visibility):

@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from ..._view import View
 
 KEYS_MAX = 100_000
-_DIFFERENCES_FOUND = 3
-_EXAMPLES_PER_CAUSE = 3
+DIFFERENCES_FOUND = 3
+EXAMPLES_PER_CAUSE = 3
 _TIMEOUT_S = 30.0
 # A sum of floats depends on the order of its terms.
 _TOLERANCE = 1e-9
@@ -86,7 +86,7 @@ class Comparison:
         lines = [f"{self.view}: compared {self.values:,} values of {self.keys:,} keys; {outcome}"]
         lines += [f"{self.changing:,} more changed during the comparison"] * bool(self.changing)
         for cause, count in Counter(one.cause for one in self.differences).most_common():
-            examples = [one for one in self.differences if one.cause == cause][:_EXAMPLES_PER_CAUSE]
+            examples = [one for one in self.differences if one.cause == cause][:EXAMPLES_PER_CAUSE]
             lines += [f"{count:,} {cause}: {CAUSES[cause]}", *(f"  {one}" for one in examples)]
         return join_lines(lines)
 
@@ -376,12 +376,15 @@ def _plain(column: pa.ChunkedArray) -> Any:
     return _values(column)[0]
 
 
+def print_json(fields: Mapping[str, Any]) -> None:
+    # NaN is not JSON, so it becomes a string, like dates and binary values.
+    print_line(json.dumps(json.loads(json.dumps(fields, default=str), parse_constant=str)))
+
+
 def run_command(client: Client, job: Mapping[str, Any]) -> int:
     comparison = compare(client.view(job["view"]), job["keys"], progress=True)
     if job.get("json"):
-        # NaN is not JSON, so it becomes a string, like dates and binary values.
-        text = json.dumps(vars(comparison) | {"differences": list(map(vars, comparison.differences))}, default=str)
-        print_line(json.dumps(json.loads(text, parse_constant=str)))
+        print_json(vars(comparison) | {"differences": list(map(vars, comparison.differences))})
     else:
         print_text(comparison)
-    return _DIFFERENCES_FOUND if comparison.differences else 0
+    return DIFFERENCES_FOUND if comparison.differences else 0

@@ -20,6 +20,7 @@ from .join import Joined, LabelTable, TrainingReport, join
 from .labels import SavedLabels, download, open_labels
 from .null_causes import with_null_causes
 from .on_demand import BATCH_ROWS, Evaluator
+from .request_columns import Units
 from .roles import named_keys
 from .training_set import TrainingSet
 
@@ -44,6 +45,8 @@ def join_labels(
 class DuckDBJob:
     """The `Job` that runs on DuckDB."""
 
+    keeps_inputs = False
+
     def __init__(
         self, view: Mapping[str, Any], labels: Any, time: str, memory_limit: int | str | None, meter: Meter | None
     ) -> None:
@@ -57,7 +60,7 @@ class DuckDBJob:
         self._view = view
         self._joined = join(self._engine, view, pins, self.table, visibility, details=details)
         if view.get("on_demand"):
-            self._joined = self._with_on_demand(Evaluator(view))
+            self._joined = self._with_on_demand(Evaluator(view, keeps_inputs=self.keeps_inputs))
         return self._joined
 
     def diagnose(self, pins: Mapping[str, Pin], visibility: Visibility) -> TrainingReport:
@@ -67,8 +70,8 @@ class DuckDBJob:
     def count_labels(self, after_us: int, before_us: int) -> int:
         return self.table.count_between(self._engine, after_us, before_us)
 
-    def profile(self, online_rows: Mapping[int, Sequence[int]]) -> str:
-        return statistics.profile(self._engine.connection.sql(self._with_keys()), self._view, online_rows)
+    def profile(self, online_rows: Mapping[int, Sequence[int]], requests: Mapping[str, Units]) -> str:
+        return statistics.profile(self._engine.connection.sql(self._with_keys()), self._view, online_rows, requests)
 
     def save_labels(self, storage: Storage, stem: str) -> list[str]:
         with (local := self._write_labels()).open("rb") as file:

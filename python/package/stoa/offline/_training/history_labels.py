@@ -22,6 +22,8 @@ class LabelSource:
     group: str
     entity: str
     keys: list[str]
+    outcomes: "LabelSource | None" = None
+    """For a log: the source of the outcomes that it was joined with."""
 
     @staticmethod
     def of(labels: Any, view: Mapping[str, Any]) -> "LabelSource | None":

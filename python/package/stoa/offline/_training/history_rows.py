@@ -43,7 +43,11 @@ class HistoryRows(SpooledRows):
     """
 
     def __init__(
-        self, schema: pa.Schema, parts: Iterable[pa.Table], report: HistoryReport, on_export: Callable[[str], None]
+        self,
+        schema: pa.Schema,
+        parts: Iterable[pa.Table],
+        report: HistoryReport,
+        on_export: Callable[[str], None] | None,
     ) -> None:
         super().__init__(schema, parts, on_export)
         self.report = report

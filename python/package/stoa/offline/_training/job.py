@@ -7,12 +7,15 @@ from .._queries.visibility import Visibility
 from .._tables.pins import Pin
 from .._tables.storage import Storage
 from .join import Joined, LabelTable, TrainingReport
+from .request_columns import Units
 
 
 class Job(Protocol):
     """One training set in progress. It is created from labels, and has checked their keys and times."""
 
     table: LabelTable
+    keeps_inputs: bool
+    """Whether `join` also stores the view's inputs in their declared types, which `profile` needs."""
 
     def join(self, view: Mapping[str, Any], pins: Mapping[str, Pin], visibility: Visibility) -> Joined: ...
 
@@ -21,8 +24,8 @@ class Job(Protocol):
 
     def count_labels(self, after_us: int, before_us: int) -> int: ...
 
-    def profile(self, online_rows: Mapping[int, Sequence[int]]) -> str:
-        """The statistics of the joined features, as the cluster stores them."""
+    def profile(self, online_rows: Mapping[int, Sequence[int]], requests: Mapping[str, Units]) -> str:
+        """The statistics of the joined features and of `requests`, as the cluster stores them."""
 
     def save_labels(self, storage: Storage, stem: str) -> list[str]:
         """Writes Parquet files whose paths start with `stem`, and returns the paths in row order."""

@@ -22,10 +22,12 @@ from .._tables.training_set_files import DIRECTORY, RECIPE
 from .history_labels import LabelSource
 from .job import Job
 from .join import Joined
+from .log_training_set import is_log
 from .moved_sets import SetLocator
+from .request_columns import request_columns
 from .roles import hidden_of, roles_of
 
-FORMAT = 2
+FORMAT = 3
 
 
 @dataclass(frozen=True)
@@ -97,16 +99,22 @@ class Recipe:
             raise NotFound(f"{saved.name} was not saved completely; remove it with drop_training_set({saved.name!r})")
         fields["visibility"] = Visibility(fields.pop("as_served"), **fields.get("visibility", {}))
         if "source" in fields:
-            fields["source"] = LabelSource(**fields["source"])
+            outcomes = fields["source"].pop("outcomes", None)
+            fields["source"] = LabelSource(**fields["source"], outcomes=outcomes and LabelSource(**outcomes))
         return Recipe(**fields | {"tables": {name: PinnedTable(**one) for name, one in fields["tables"].items()}})
 
     def encode(self) -> bytes:
-        """Uses format 1, unless releases that know only that format would join other rows or not record exports."""
-        fields = {"format": FORMAT, **asdict(self)}
+        """Uses the oldest format whose readers join the same rows, and record the same exports."""
+        fields = {
+            "format": FORMAT if is_log(self.view) or (self.source and self.source.outcomes) else 2,
+            **asdict(self),
+        }
         fields["as_served"] = fields["visibility"].pop("as_served")
         is_plain = not hidden_of(self.view) and not any(role.links for role in roles_of(self.view))
         if not self.source:
             del fields["source"]
+        elif not self.source.outcomes:
+            del fields["source"]["outcomes"]
         if is_plain and not self.source and self.visibility == Visibility(self.visibility.as_served):
             fields["format"] = 1
             del fields["visibility"]
@@ -215,7 +223,9 @@ def save(link: Link, name: str, recipe: Recipe, job: Job, beside: Table) -> None
         if not is_same_id or SetLocator(link, found["view"]["name"]).is_of_other_cluster(name, storage.uri):
             raise Conflict(f"{storage} holds a training set of another cluster; choose another name")
     record = {"name": name, "view": recipe.view["name"], "location": storage.uri, "rows": recipe.rows}
-    record |= {"as_served": recipe.visibility.as_served, "profile": job.profile(online_rows(link, recipe.view))}
+    view = recipe.view.get("logged_view", recipe.view)
+    profile = job.profile(online_rows(link, view), request_columns(link, view))
+    record |= {"as_served": recipe.visibility.as_served, "profile": profile}
     is_registered = False
     try:
         recipe = replace(recipe, labels=job.save_labels(storage, stem))

@@ -30,9 +30,10 @@ def outputs_of(view: Mapping[str, Any]) -> dict[str, str]:
 class Evaluator:
     """It can be pickled for Spark's workers. `keys` and `stored` have the names and types of the columns it needs."""
 
-    def __init__(self, view: Mapping[str, Any]) -> None:
+    def __init__(self, view: Mapping[str, Any], *, keeps_inputs: bool = False) -> None:
         self._definition, features = view["on_demand"], features_of(view)
         self.inputs, self.outputs = inputs_of(view), outputs_of(view)
+        self.kept_inputs = self.inputs if keeps_inputs else {}
         self.keys: dict[str, str] = dict(self._definition.get("keys", ()))
         self.stored = {name: features[name].type for one in self._definition["features"] for name in one["stored"]}
 
@@ -42,7 +43,7 @@ class Evaluator:
         _native.evaluate(self._definition, nulls, inputs, [0] * rows)
 
     def evaluate(self, rows: pa.Table, inputs: Sequence[Iterator[Any]]) -> Iterator[pa.Table]:
-        """Yields at least one part, with `_row` and the outputs.
+        """Yields at least one part, with `_row`, the outputs and `kept_inputs`.
 
         `rows` has `_row`, `_time`, `keys` and `stored`. One value per row is taken from each of the `inputs`.
         """
@@ -60,7 +61,17 @@ class Evaluator:
                 for (name, kind), values in zip(self.inputs.items(), inputs, strict=True)
             ]
             results = _native.evaluate(self._definition, stored, given, part["_time"].to_numpy().tolist())
-            yield pa.table(record_batch(results)).add_column(0, "_row", part["_row"])
+            computed = pa.table(record_batch(results)).add_column(0, "_row", part["_row"])
+            for (name, kind), values in zip(self.kept_inputs.items(), given, strict=False):
+                computed = computed.append_column(name, input_array(kind, values))
+            yield computed
+
+
+def input_array(kind: str, values: list[Any]) -> pa.Array:
+    """Converts up to `BATCH_ROWS` results of `input_values`. Labels can have an input in any form that reads accept."""
+    feature = {"name": "output", "type": "", "expression": "input", "stored": ()}
+    definition = {"inputs": [["input", kind]], "features": [feature]}
+    return record_batch(_native.evaluate(definition, [], [values], [0] * len(values)))[0]
 
 
 def _encode(column: pa.Array, kind: str) -> tuple[bytes, bytes]:

@@ -19,12 +19,15 @@ from .label_values import find_inputs
 from .labels import SavedLabels
 from .null_causes import with_null_causes
 from .on_demand import Evaluator
+from .request_columns import Units
 from .roles import named_keys
 from .spark_labels import ROW, keys_and_times
 
 
 class SparkJob:
     """The `Job` that runs on Spark. `labels` is a DataFrame of `session`, or `SavedLabels`."""
+
+    keeps_inputs = False
 
     def __init__(self, session: Any, view: Mapping[str, Any], labels: Any, time: str) -> None:
         self._engine = engine = Spark(session)
@@ -44,7 +47,7 @@ class SparkJob:
     def join(self, view: Mapping[str, Any], pins: Mapping[str, Pin], visibility: Visibility) -> Joined:
         self._view, self._joined = view, join(self._engine, view, pins, self.table, visibility)
         if view.get("on_demand"):
-            self._joined = self._with_on_demand(Evaluator(view))
+            self._joined = self._with_on_demand(Evaluator(view, keeps_inputs=self.keeps_inputs))
         return self._joined
 
     def diagnose(self, pins: Mapping[str, Pin], visibility: Visibility) -> TrainingReport:
@@ -54,11 +57,11 @@ class SparkJob:
     def count_labels(self, after_us: int, before_us: int) -> int:
         return self.table.count_between(self._engine, after_us, before_us)
 
-    def profile(self, online_rows: Mapping[int, Sequence[int]]) -> str:
+    def profile(self, online_rows: Mapping[int, Sequence[int]], requests: Mapping[str, Units]) -> str:
         keys = named_keys(self._engine, self._view, dict(self._view["keys"]))
         joined = f"{self.table.relation} l JOIN {self._joined.relation} r ON l._row = r._row"
         relation = self._engine.store(f"SELECT {', '.join(keys)}, r.* FROM {joined}")
-        return statistics.profile(self._engine.session.table(relation), self._view, online_rows)
+        return statistics.profile(self._engine.session.table(relation), self._view, online_rows, requests)
 
     def save_labels(self, storage: Storage, stem: str) -> list[str]:
         # The row numbers rise with the partitions, and so do the names of their files.
@@ -104,7 +107,8 @@ class SparkJob:
         rows = engine.session.sql(f"""
             SELECT {", ".join(columns)} FROM {self.table.relation} l JOIN {joined.relation} r ON l._row = r._row
             JOIN {engine.register(self._labels)} i ON l._row = i.{ROW}""")
-        schema = ", ".join(f"{quote(name)} {spark_type(type_of(kind))}" for name, kind in evaluator.outputs.items())
+        kinds = evaluator.outputs | evaluator.kept_inputs
+        schema = ", ".join(f"{quote(name)} {spark_type(type_of(kind))}" for name, kind in kinds.items())
         computed = engine.register(rows.mapInArrow(evaluate, f"_row BIGINT, {schema}"))
         relation = engine.store(f"SELECT * FROM {joined.relation} r JOIN {computed} c USING (_row)")
         engine.drop(joined.relation, computed)

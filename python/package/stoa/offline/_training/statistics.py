@@ -8,18 +8,21 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from . import profile as profile_module
-from .on_demand import outputs_of
+from .on_demand import inputs_of, outputs_of
 from .profile import DETAIL, TEXT_CHARS_MAX, VECTOR_ITEMS_MAX
+from .request_columns import Units
 from .roles import hidden_of
 from .sketches import CATEGORY_CHARS_MAX, COUNT_MIN, PERCENTILES, Entry
 
 if TYPE_CHECKING:
     import pandas as pd
+    import pyarrow as pa
 
 PROFILE_VERSION = 1
 PROFILE_REVISION = 2
@@ -61,10 +64,15 @@ def describe(data: Any, view: Mapping[str, Any]) -> pd.DataFrame:
     return pd.DataFrame([record(summary) for summary in summaries], index=index, columns=columns)
 
 
-def profile(data: Any, view: Mapping[str, Any], online_rows: Mapping[int, Sequence[int]] | None = None) -> str:
+def profile(
+    data: Any,
+    view: Mapping[str, Any],
+    online_rows: Mapping[int, Sequence[int]] | None = None,
+    requests: Mapping[str, Units] | None = None,
+) -> str:
     """Returns the JSON profile of `data`, a DuckDB relation or a Spark DataFrame with the view's keys and features.
 
-    `online_rows` has the row counts of feature groups by ID.
+    `online_rows` has the row counts of feature groups by ID. `requests` has the inputs and on-demand features to add.
     """
     engine, features = _engine(data), _features(view)
     sources: dict[tuple[int, tuple[str, ...]], list[_Feature]] = {}
@@ -73,7 +81,8 @@ def profile(data: Any, view: Mapping[str, Any], online_rows: Mapping[int, Sequen
     entities = list({keys for _, keys in sources})
     hashes = [f"{_key_hash(engine, keys)} AS k{n}" for n, keys in enumerate(entities)]
     counts = ", ".join(f"approx_count_distinct(k{n})" for n in range(len(entities)))
-    distinct = dict(zip(entities, engine.query(hashes, f"SELECT {counts} FROM {{data}}")[0], strict=True))
+    found = engine.query(hashes, f"SELECT {counts} FROM {{data}}")[0] if entities else ()
+    distinct = dict(zip(entities, found, strict=True))
 
     entries: dict[str, list[Entry]] = {}
     for (group, keys), members in sources.items():
@@ -81,10 +90,20 @@ def profile(data: Any, view: Mapping[str, Any], online_rows: Mapping[int, Sequen
         for batch in _batches(members, FEATURES_PER_QUERY):
             # A key whose features are all null may have had no row at all.
             is_missing = " AND ".join(f"{engine.quote(feature.name)} IS NULL" for feature in batch)
+            sample = partial(_sample, engine, keys, max(1, distinct[keys] // PROFILE_KEYS))
             for part in _limit_texts(batch):
-                for levels in _entries(engine, part, is_missing, max(1, distinct[keys] // PROFILE_KEYS)):
+                for levels in _entries(engine, part, is_missing, sample):
                     entries[levels[0]["name"]] = [entry | online for entry in levels]
-    return _encode([entries[feature.name] for feature in features])
+    # These come last, so that they are left out first.
+    return _encode([*(entries[feature.name] for feature in features), *_request_entries(engine, view, requests or {})])
+
+
+def draw(data: Any, units: Units, names: Sequence[str], limit: int) -> pa.Table:
+    """Up to `limit` random rows of a DuckDB relation, sampled as for a profile."""
+    engine = _DuckDB(data)
+    return (
+        engine.relation(*_rows_query(engine, units, list(map(engine.quote, names)), limit)).to_arrow_reader().read_all()
+    )
 
 
 @dataclass(frozen=True)
@@ -123,7 +142,6 @@ class _Summary:
 
 
 class _DuckDB:
-    random = "random()"
     item, slice = "list_extract", "list_slice"
     measures: Mapping[str, str] = {
         "Date": "{} - DATE '1970-01-01'",
@@ -137,11 +155,16 @@ class _DuckDB:
         self.data = data
 
     def query(self, columns: Sequence[str], sql: str) -> list[Any]:
-        relation = self.data.project(", ".join(columns))
-        return list(relation.query("stoa_statistics", sql.format(data="stoa_statistics")).fetchall())
+        return list(self.relation(columns, sql).fetchall())
+
+    def relation(self, columns: Sequence[str], sql: str) -> Any:
+        return self.data.project(", ".join(columns)).query("stoa_statistics", sql.format(data="stoa_statistics"))
 
     def quote(self, name: str) -> str:
         return '"' + name.replace('"', '""') + '"'
+
+    def random(self, number: int) -> str:
+        return "random()"
 
     def hash(self, keys: Sequence[str]) -> str:
         # Combining the hashes of several integer columns directly gives collisions.
@@ -155,7 +178,6 @@ class _DuckDB:
 
 
 class _Spark:
-    random = "rand(1)"
     item, slice = "try_element_at", "slice"
     measures: Mapping[str, str] = {
         "Date": "unix_date({})",
@@ -173,6 +195,10 @@ class _Spark:
 
     def quote(self, name: str) -> str:
         return "`" + name.replace("`", "``") + "`"
+
+    def random(self, number: int) -> str:
+        """Calls with different numbers are independent. Spark adds the partition's index to the seed."""
+        return f"rand({1 + (number << 20)})"
 
     def hash(self, keys: Sequence[str]) -> str:
         return f"xxhash64({', '.join(map(self.quote, keys))})"
@@ -263,21 +289,57 @@ def _key_hash(engine: _DuckDB | _Spark, keys: Sequence[str]) -> str:
     return f"CASE WHEN {' AND '.join(f'{engine.quote(key)} IS NOT NULL' for key in keys)} THEN {engine.hash(keys)} END"
 
 
-def _sample(engine: _DuckDB | _Spark, keys: Sequence[str], values: Sequence[str], one_in: int) -> list[Any]:
-    """The values of one random row per key, for one key in `one_in`."""
+def _sample(engine: _DuckDB | _Spark, keys: Sequence[str], one_in: int, values: Sequence[str], fewer: int) -> list[Any]:
+    """The values of one random row per key, for one key in `one_in` times `fewer`."""
     columns = [*(f"{value} AS v{n}" for n, value in enumerate(values)), f"{_key_hash(engine, keys)} AS key_hash"]
     sql = f"""
         SELECT {", ".join(f"v{n}" for n in range(len(values)))} FROM (
             SELECT *, row_number() OVER (PARTITION BY key_hash ORDER BY draw) AS choice
-            FROM (SELECT *, {engine.random} AS draw FROM {{data}} WHERE key_hash % {one_in} = 0) AS drawn
+            FROM (SELECT *, {engine.random(0)} AS draw FROM {{data}} WHERE key_hash % {one_in * fewer} = 0) AS drawn
         ) AS ranked WHERE choice = 1"""
     return engine.query(columns, sql)
 
 
-def _entries(
-    engine: _DuckDB | _Spark, features: Sequence[_Feature], is_missing: str, one_in: int
+def _sample_rows(engine: _DuckDB | _Spark, units: Units, values: Sequence[str], fewer: int) -> list[Any]:
+    return engine.query(*_rows_query(engine, units, values, PROFILE_KEYS // fewer))
+
+
+def _rows_query(engine: _DuckDB | _Spark, units: Units, values: Sequence[str], limit: int) -> tuple[list[str], str]:
+    """The arguments of `query` for random rows, with at most one for each key of each unit."""
+    columns = [f"{value} AS v{n}" for n, value in enumerate(values)]
+    columns += [f"{_key_hash(engine, keys)} AS k{n}" for n, keys in enumerate(units)]
+    rows = "{data}"
+    for n in range(len(units)):
+        # Each step draws again, because the rows that have won an earlier one have low numbers.
+        drawn = f"(SELECT *, {engine.random(n)} AS draw{n} FROM {rows}) AS drawn"
+        ranked = (
+            f"(SELECT *, row_number() OVER (PARTITION BY k{n} ORDER BY draw{n}) AS choice{n} FROM {drawn}) AS ranked"
+        )
+        rows = f"(SELECT * FROM {ranked} WHERE choice{n} = 1 OR k{n} IS NULL) AS chosen"
+    drawn = f"(SELECT *, {engine.random(len(units))} AS draw FROM {rows}) AS drawn"
+    return columns, f"SELECT {', '.join(f'v{n}' for n in range(len(values)))} FROM {drawn} ORDER BY draw LIMIT {limit}"
+
+
+def _request_entries(
+    engine: _DuckDB | _Spark, view: Mapping[str, Any], requests: Mapping[str, Units]
 ) -> Iterator[list[Entry]]:
-    """The profile's entries for features with the same feature group and keys, at each level of detail."""
+    types, keys = inputs_of(view) | outputs_of(view), tuple(dict(view["keys"])) if requests else ()
+    for units in dict.fromkeys(requests.values()):
+        members = [_Feature(name, types[name], 0, keys) for name, own in requests.items() if own == units]
+        for part in (part for batch in _batches(members, FEATURES_PER_QUERY) for part in _limit_texts(batch)):
+            yield from _entries(engine, part, "FALSE", partial(_sample_rows, engine, units))
+
+
+def _entries(
+    engine: _DuckDB | _Spark,
+    features: Sequence[_Feature],
+    is_missing: str,
+    sample: Callable[[Sequence[str], int], list[Any]],
+) -> Iterator[list[Entry]]:
+    """The profile's entries for features that are sampled together, at each level of detail.
+
+    `sample` takes the SQL of the values, and a factor by which to reduce the sample.
+    """
     keys, selected = features[0].keys, []
     for feature in features:
         selected.append((column := engine.quote(feature.name), feature.type))
@@ -286,7 +348,7 @@ def _entries(
             position = f"abs({engine.hash(keys * 2)} % nullif({engine.measures['Array'].format(column)}, 0))"
             selected.append((f"{engine.item}({column}, CAST({position} + 1 AS INT))", feature.item_type))
     measures = [of if kind.startswith("Int") else _measure(engine, of, kind, TEXT_CHARS_MAX) for of, kind in selected]
-    rows = _sample(engine, keys, [*measures, f"({is_missing})"], one_in)
+    rows = sample([*measures, f"({is_missing})"], 1)
     missing = sum(row[-1] for row in rows)
     columns = ([value for value in column if value is not None] for column in zip(*rows, strict=True))
     for feature in features:
@@ -298,7 +360,7 @@ def _entries(
             entries = profile_module.nest(entries, "items", len(items), parts)
         if "Array<Float" in feature.type and (filled := sum(length > 0 for length in values)):
             head = f"{engine.slice}({engine.quote(feature.name)}, 1, {VECTOR_ITEMS_MAX})"
-            vectors = _sample(engine, keys, [head], one_in * max(1, round(filled / PROFILE_VECTORS)))
+            vectors = sample([head], max(1, round(filled / PROFILE_VECTORS)))
             entries = profile_module.with_vectors(entries, [vector for (vector,) in vectors if vector])
         counts = {name: count for name, count in (("nulls", len(rows) - len(values)), ("missing", missing)) if count}
         yield [{"name": feature.name, "keys": len(rows), **counts, **entry} for entry in entries]

@@ -17,6 +17,21 @@ const TEXTS_MAX: usize = 64;
 const TEXT_CHARS_MAX: usize = 256;
 const VECTOR_ITEMS_MAX: usize = 2_048;
 
+/// Measures valid encoded values from elsewhere, as a node measures a sample of its rows.
+pub fn measure_values<'a>(
+    ty: FeatureType,
+    values: impl Iterator<Item = Option<&'a [u8]>>,
+) -> (FeatureSample, FeatureDetails) {
+    let (mut tally, mut details) = (Tally::default(), DetailTally::default());
+    for value in values {
+        tally.add(ty, value);
+        if let Some(bytes) = value {
+            details.add(ty, bytes);
+        }
+    }
+    (tally.finish(0), details.finish(0))
+}
+
 /// Builds a [`FeatureSample`].
 #[derive(Default)]
 pub(crate) struct Tally {

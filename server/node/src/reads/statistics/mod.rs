@@ -1,7 +1,7 @@
 //! Statistics of a feature group or view on this node. A caller that can see a feature group gets its row count and
 //! freshness, one that may read a feature gets its share of nulls, and owners also see who reads it.
 
-mod measures;
+pub(crate) mod measures;
 mod row_count;
 mod sample;
 
