@@ -14,6 +14,7 @@ from ._group import Group
 from ._loads import Load
 from ._local import LocalClient, local
 from ._log import Log
+from ._logger import LogCounts, Logger
 from ._positions import without_timeline
 from ._reports import Applied, BadRow, Change, ErasureStatus, Loss, Plan, Receipt, WriteReport
 from ._rollback import RollbackReport
@@ -32,6 +33,7 @@ from .definitions import (
     FeatureView,
     FittedOn,
     Grant,
+    Logging,
     Lookup,
     OnDemandFeature,
     Project,
@@ -89,6 +91,9 @@ __all__ = [
     "Load",
     "LocalClient",
     "Log",
+    "LogCounts",
+    "Logger",
+    "Logging",
     "Lookup",
     "Loss",
     "NotFound",
