@@ -147,7 +147,8 @@ class LoggedRows:
         definition = log_definition(self.name, self.group._reopen().definition(), view)
         source = LabelSource(self.group.name, _ENTITY, [*self.keys, *(outcomes.keys if outcomes else ())], outcomes)
         options = build.Options(name=name, memory_limit=self.options.memory_limit, progress=self.options.progress)
-        return build.build_from_log(self.link, self.group, definition, labels, source, options)
+        joined: LogTrainingSet = build.build_from_log(self.link, self.group, definition, labels, source, options)
+        return joined
 
     @cached_property
     def _positions(self) -> dict[str, int]:

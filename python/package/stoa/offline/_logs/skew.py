@@ -137,7 +137,7 @@ class _Recomputation:
         joined = self._join()
         self._times = [joined.slice(at * len(rows), len(rows)) for at in range(3)]
         self._expected = self._times[1]
-        self._computed = self._evaluate() if view["on_demand"] else None
+        self._computed = self._evaluate() if view["on_demand"] else self._expected
         self._sources = {name: {name} for name in self._groups} | _sources_of(view)
 
     def differences(self) -> Iterator[LoggedDifference]:
@@ -146,7 +146,7 @@ class _Recomputation:
         for name in (name for name, found in differing.items() if found):
             for row, cause in self._causes(name, differing):
                 one = rows.slice(row, 1)
-                request = (_plain(one[column]) for column in (REQUEST_ID, POSITION, TIME))
+                request = _plain(one[REQUEST_ID]), _plain(one[POSITION]), _plain(one[TIME])
                 values = _plain(one[name]), _plain(self._values(name).slice(row, 1))
                 yield LoggedDifference(*request, {key: _plain(one[key]) for key in keys}, name, *values, cause)
 
@@ -155,13 +155,14 @@ class _Recomputation:
         keys = rows.select(list(dict(self._view["keys"])))
         shifted = (pc.add(times, shift).cast(TIME_TYPE) for shift in (-_IN_FLIGHT_US, 0, _IN_FLIGHT_US))
         labels = pa.concat_tables(keys.append_column("_at", one) for one in shifted)
-        stored = self._view | {"on_demand": None, "columns": [one | {"hidden": False} for one in self._view["columns"]]}
+        columns = [one | {"hidden": False} for one in self._view["columns"]]
+        stored = self._view | {"on_demand": None, "columns": columns}
         visibility = Visibility(as_served=True)
         with closing(Meter(self._logged.options.progress)) as meter:
             tables = current_tables(link, _groups_of(stored), meter=meter)
             hide_erased(link, tables.values())
             self._with_gaps = {group for group, table in tables.items() if table.state.gaps}
-            for one in stored["columns"]:
+            for one in columns:
                 if one["feature"] in tables[self._groups[one["name"]]].spec.aggregates:
                     self._aggregates.add(one["name"])
             with closing(DuckDBJob(stored, labels, "_at", None, meter)) as job:
