@@ -98,7 +98,7 @@ mod _native {
     use crate::refill::{EventWriter, StoredEvents};
 
     #[pymodule_export]
-    use crate::{frame::pack_numbers, keys::convert_keys, on_demand::evaluate};
+    use crate::{frame::pack_numbers, keys::convert_keys, on_demand::evaluate, on_demand::input_column};
 
     #[pymodule_export]
     use crate::{catalog::Catalog, erasure::Erasure, frame::normalized_name, storage::s3_options};

@@ -137,6 +137,23 @@ impl StoredColumn {
     }
 }
 
+/// The values of an input as a column of its type.
+#[pyfunction]
+pub fn input_column<'py>(name: String, r#type: &str, given: &Bound<'py, PyList>) -> PyResult<NamedBuffers<'py>> {
+    let input = RequestInput { name, ty: FeatureType::parse(r#type).map_err(invalid)? };
+    let (mut column, mut bytes) = (ArrowColumn::new(input.ty), Vec::new());
+    for value in input_values(&input, given)? {
+        if value == Value::Null {
+            column.push(None);
+            continue;
+        }
+        bytes.clear();
+        value.encode(input.ty, &mut bytes).map_err(invalid)?;
+        column.push(Some(&bytes[..]));
+    }
+    Ok(named_columns(given.py(), given.len(), vec![(input.name, column)]))
+}
+
 /// Computes on-demand features for one row per item of `times`, which are the values of `now()` in microseconds.
 #[pyfunction]
 pub fn evaluate<'py>(

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import os, shutil
 import random
 import re
 import shlex
@@ -23,6 +24,7 @@ from stoa.encoders import OneHot, StandardScale
 from stoa.offline._logs import skew
 from stoa.offline._training import named, statistics
 from support import command
+from training_support import to_spark
 
 ROOT = Path(__file__).parents[2]
 PRODUCTS = 300
@@ -82,7 +84,7 @@ def shop(client):
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         for one in shops:
-            client.apply(stoa.Project(one.project), delete=True)
+            client.apply(stoa.Project(one.project), replace(one.group, history=None), delete=True)
 
 
 def test_logged_rows_have_their_types_and_statuses_also_after_the_view_is_dropped(shop, client):
@@ -205,6 +207,8 @@ def test_a_named_set_keeps_its_rows_fits_encoders_and_labels_another_version(sho
     assert again["budget_scaled"].tolist() == [-1, -1, 1, 1, 3, 3]
     assert (again["price"].tolist(), again["bought"].sum(), "stock" in again) == ([0, 1, 1, 2, 2, 3], 1, False)
 
+    if os.getenv("KEEP"):
+        shutil.copy(named.find(client._link, training.name).location + "/recipe.json", os.getenv("KEEP"))
     monkeypatch.setattr(named, "FORMAT", 2)
     with pytest.raises(stoa.StoaError, match="has format 3"):
         client.training_set(training.name)
@@ -290,13 +294,61 @@ def test_drift_covers_inputs_and_on_demand_features_and_is_not_caused_by_popular
         shop.view.log.drift("unknown")
 
 
-def test_a_profile_keeps_no_input_or_derived_value_of_one_person(shop, client, monkeypatch):
+@pytest.mark.full
+def test_links_aggregates_hidden_features_and_all_types_are_compared(shop, client):
+    shop = shop()
+    kinds = {"text": "String", "doc": "Json", "raw": "Binary", "day": "Date", "cost": "Decimal128(2)", "flag": "Bool"}
+    kinds |= {"vector": "FixedArray<Float32, 2>", "codes": "Array<Int32>", "item_no": "Int64", "weight": "Float64"}
+    features = [stoa.Feature(*one) for one in kinds.items()]
+    people = stoa.FeatureGroup("people", project=shop.project, entity="shopper", features=features, history=True)
+    visits = replace(
+        people,
+        name="visits",
+        event_time="at",
+        features=[stoa.Feature("spent", "Float64")],
+        aggregates=[stoa.Aggregate("total", "sum", of="spent", window="1d")],
+    )
+    view = replace(
+        shop.definition,
+        version=2,
+        entities=["shopper", stoa.Role(entity="sold", keys={"item": stoa.Lookup("item_no")})],
+        features=[*(people[name] for name in kinds if name[-3:] not in ("_no", "ght")), shop.group, visits["total"]],
+        on_demand=[stoa.OnDemandFeature("load", "weight * budget + total")],
+        logging=True,
+    )
+    view = replace(view, features=[*view.features, people["item_no"].hidden(), people["weight"].hidden()])
+    client.apply(people, visits, view)
+    ids, names = range(60), [f"s{at}" for at in range(60)]
+    for group in (people, visits):
+        client.group(group).history.flush()
+    values = {"text": "a", "doc": '{"a": 1}', "raw": b"\xff", "day": "2027-01-01", "cost": "1.25", "flag": True}
+    rows = [values | {"vector": [at, 1], "codes": [at], "item_no": at, "weight": at / 7} for at in ids]
+    client.group(people).write(pd.DataFrame(rows).assign(shopper=names))
+    client.group(visits).write(pd.DataFrame({"shopper": names * 3, "at": ago(hours=1), "spent": 0.1}))
+    view = client.view(view)
+    time.sleep(skew._IN_FLIGHT_US / 1e6)
+    with view.logger() as logger:
+        for at, name in enumerate([*names, "unknown", None]):
+            logger.log(view.get({"shopper": [name]}, inputs={"budget": at}, max_age=0), at)
+    found = view.log.compare()
+    assert (found.rows, found.differences) == (62, [])
+    view.log.training_set({"request_id": [1], "at": [ago()]}, "at", name="typed")
+    report = view.log.drift("typed")
+    assert levels(report) == dict.fromkeys(["budget", *list(kinds)[:-2], "total", "load"], "none")
+    assert report["notes"] == ["Features with a hidden key are left out: price, stock."]
+
+
+@pytest.mark.filterwarnings("ignore:`personal` has no effect")
+@pytest.mark.parametrize("engine", ["duckdb", pytest.param("spark", marks=pytest.mark.full)])
+def test_a_profile_keeps_no_input_or_derived_value_of_one_person(shop, monkeypatch, request, engine):
     on_demand = [stoa.OnDemandFeature("left", "price + 0.125")]
     shop, profiles = shop(personal=True, inputs={"address": "String"}, on_demand=on_demand), []
     profile = statistics.profile
     monkeypatch.setattr(statistics, "profile", lambda *given: profiles.append(profile(*given)) or profiles[-1])
     items = [*range(100), *[77] * 100]
     labels = {"item": items, "address": ["secret" if item == 77 else "common" for item in items], "at": ago()}
+    if engine == "spark":
+        labels = to_spark(request.getfixturevalue("spark"), pa.table(labels | {"at": [ago()] * len(items)}))
     shop.view.training_set(labels, "at", name="private")
     assert "common" in profiles[0] and "secret" not in profiles[0] and "77.125" not in profiles[0]
 

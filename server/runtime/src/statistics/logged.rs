@@ -18,8 +18,8 @@ use super::{
     Column, FeatureReport, FeatureStatistics, Report, StatisticsError, baselines, drift, ignored_by, totals_of,
 };
 
-const NOT_PROFILED: &str = "Inputs and on-demand features are compared only with a training set of the same view version \
-                            that the current Python package has saved.";
+const NOT_PROFILED: &str = "Inputs and on-demand features are compared only with a training set of the same view \
+                            version that the current Python package has saved.";
 
 /// Values of logged rows, as `python/package/stoa/offline/_logs/sample.py` writes them.
 #[derive(Debug, Deserialize)]

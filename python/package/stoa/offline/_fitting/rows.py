@@ -9,12 +9,13 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
-from ..._arrow import type_of
+from ... import _native
+from ..._arrow import record_batch, type_of
 from ..._inputs import input_values
 from ..._keys import is_spark_frame
 from ...errors import InvalidInput
 from .._training.label_values import find_inputs
-from .._training.on_demand import BATCH_ROWS, input_array, inputs_of
+from .._training.on_demand import BATCH_ROWS, inputs_of
 from .._training.training_set import TrainingSet
 from .distribution import Distribution
 
@@ -101,6 +102,9 @@ class _SparkRows:
 
 
 def _of_input(name: str, kind: str, counts: Mapping[Any, int]) -> Distribution:
-    given = input_values(name, kind, counts)
-    parts = [input_array(kind, given[start : start + BATCH_ROWS]) for start in range(0, len(given), BATCH_ROWS)]
+    """Labels can have an input in any form that reads accept, so the evaluator converts it."""
+    feature = {"name": "output" if name == "value" else "value", "type": "", "expression": f'"{name}"', "stored": ()}
+    definition, given = {"inputs": [[name, kind]], "features": [feature]}, input_values(name, kind, counts)
+    batches = (given[start : start + BATCH_ROWS] for start in range(0, len(given), BATCH_ROWS))
+    parts = [record_batch(_native.evaluate(definition, [], [batch], [0] * len(batch)))[0] for batch in batches]
     return Distribution.of(pa.concat_arrays(parts), pa.array(list(counts.values())))

@@ -67,7 +67,7 @@ def _open(logged: LoggedRows, outcomes: Outcomes, engine: DuckDB) -> tuple[Label
         raise InvalidInput("pass the name of the outcomes' time column as time")
 
     def open_with(keys: Mapping[str, str]) -> Labels:
-        view = {"name": f"the log of {logged.name}", "keys": list(keys.items()), "columns": []}
+        view = {"name": logged.group.name, "keys": list(keys.items()), "columns": []}
         return open_labels(outcomes.rows, view, str(outcomes.time), engine.directory)
 
     first, optional = {REQUEST_ID: "String"}, {POSITION: "Int32", **logged.keys}

@@ -87,13 +87,14 @@ class SetLocator:
         return found
 
     def _fetch_statuses(self) -> Statuses:
-        """The histories of the view's feature groups or, if it cannot be opened, those of its project."""
+        """The histories of the view's feature groups and log or, if it cannot be opened, those of its project."""
         found = []
         with suppress(StoaError):
             connection, project = self._link.for_project(self._view), self._view.partition("/")[0]
             try:
                 groups = [group["name"] for group in connection.view(self._view).definition()["groups"]]
                 found = list(statuses_of(self._link, groups).values())
+                found += [one for one in connection.histories() if one["group"] == self._view.replace("@", "_log@")]
             except StoaError:
                 found = [one for one in connection.histories() if one["group"].startswith(f"{project}/")]
         return {one["group"]: one for one in found if one["location"]}

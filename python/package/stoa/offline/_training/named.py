@@ -224,7 +224,11 @@ def save(link: Link, name: str, recipe: Recipe, job: Job, beside: Table) -> None
             raise Conflict(f"{storage} holds a training set of another cluster; choose another name")
     record = {"name": name, "view": recipe.view["name"], "location": storage.uri, "rows": recipe.rows}
     view = recipe.view.get("logged_view", recipe.view)
-    profile = job.profile(online_rows(link, view), request_columns(link, view))
+    requests = {}
+    # A drift report says so if they are missing.
+    with suppress(StoaError):
+        requests = request_columns(link, view)
+    profile = job.profile(online_rows(link, view), requests)
     record |= {"as_served": recipe.visibility.as_served, "profile": profile}
     is_registered = False
     try:

@@ -63,15 +63,8 @@ class Evaluator:
             results = _native.evaluate(self._definition, stored, given, part["_time"].to_numpy().tolist())
             computed = pa.table(record_batch(results)).add_column(0, "_row", part["_row"])
             for (name, kind), values in zip(self.kept_inputs.items(), given, strict=False):
-                computed = computed.append_column(name, input_array(kind, values))
+                computed = computed.append_column(name, record_batch(_native.input_column(name, kind, values))[0])
             yield computed
-
-
-def input_array(kind: str, values: list[Any]) -> pa.Array:
-    """Converts up to `BATCH_ROWS` results of `input_values`. Labels can have an input in any form that reads accept."""
-    feature = {"name": "output", "type": "", "expression": "input", "stored": ()}
-    definition = {"inputs": [["input", kind]], "features": [feature]}
-    return record_batch(_native.evaluate(definition, [], [values], [0] * len(values)))[0]
 
 
 def _encode(column: pa.Array, kind: str) -> tuple[bytes, bytes]:
