@@ -67,7 +67,7 @@ impl LogSample {
             let (drift, cause) = baseline.map(|baseline| drift::assess(ty, &sampled, None, baseline)).unzip();
             let statistics = FeatureStatistics::new(name, ty, &sampled.live, baseline, drift);
             let is_ignored = sampled.is_ignored || ignored.contains(name);
-            features.push(FeatureReport::new(statistics, cause.flatten(), is_ignored));
+            features.push(FeatureReport::new(statistics, &sampled.live, cause.flatten(), is_ignored));
         }
         let lacks_baseline = |name: &String| !profiled.contains_key(name) && stored.iter().all(|of| of.name != *name);
         if against.is_some() && columns.iter().any(|column| lacks_baseline(&column.name)) {

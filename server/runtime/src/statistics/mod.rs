@@ -11,6 +11,7 @@
 //! | `distribution.rs` | The population stability index |
 //! | `rare.rs` | Finds rare values that have disappeared |
 //! | `codes.rs`, `vectors.rs`, `rows.rs` | Compare strings and IDs, directions, and row counts |
+//! | `trends.rs` | The figures that are kept over time |
 
 mod cause;
 mod codes;
@@ -22,6 +23,7 @@ mod logged;
 mod profile;
 mod rare;
 mod rows;
+mod trends;
 mod vectors;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,6 +46,7 @@ pub use self::histogram::Bin;
 use self::live::{Live, Sampled};
 pub use self::logged::LogSample;
 use self::profile::Baseline;
+pub(crate) use self::trends::Trends;
 
 /// The quantiles in a [`Summary`], in percent.
 pub const PERCENTILES: [usize; 7] = [1, 5, 25, 50, 75, 95, 99];
@@ -92,6 +95,9 @@ pub struct FeatureReport {
     /// Whether it is listed in `ignore_drift`.
     #[serde(skip)]
     pub(crate) is_ignored: bool,
+    /// The mean that may be kept after an erasure.
+    #[serde(skip)]
+    clipped_mean: Option<f64>,
 }
 
 /// A [`Report`] without causes and notes.
@@ -268,7 +274,7 @@ pub async fn report<T: Transport>(
         let (drift, cause) = baseline.map(assess).unzip();
         let statistics = FeatureStatistics::new(&column.name, column.ty, &sampled.live, baseline, drift);
         let is_ignored = sampled.is_ignored || ignored.contains(&column.name);
-        features.push(FeatureReport::new(statistics, cause.flatten(), is_ignored));
+        features.push(FeatureReport::new(statistics, &sampled.live, cause.flatten(), is_ignored));
         tokio::task::yield_now().await;
     }
     let mut notes = Vec::from_iter(lacks_counts.then(|| NO_ROW_COUNT.to_owned()));
@@ -441,23 +447,29 @@ fn is_denial(error: &AdminError) -> bool {
 }
 
 impl FeatureReport {
-    fn new(statistics: FeatureStatistics, cause: Option<DriftCause>, is_ignored: bool) -> Self {
+    fn new(statistics: FeatureStatistics, live: &Live, cause: Option<DriftCause>, is_ignored: bool) -> Self {
         let drift_cause = cause.map(|cause| DriftCause { ignored: cause.ignored || is_ignored, ..cause });
-        Self { statistics, drift_cause, is_ignored }
+        Self { statistics, drift_cause, is_ignored, clipped_mean: live.clipped_mean() }
+    }
+}
+
+impl Measure {
+    fn of(ty: FeatureType) -> Self {
+        match ty {
+            FeatureType::Bool | FeatureType::String => Self::Category,
+            FeatureType::Date => Self::Date,
+            FeatureType::Timestamp => Self::Timestamp,
+            FeatureType::Binary | FeatureType::Json | FeatureType::Array(_) | FeatureType::FixedArray { .. } => {
+                Self::Length
+            }
+            _ => Self::Number,
+        }
     }
 }
 
 impl FeatureStatistics {
     fn new(name: &str, ty: FeatureType, live: &Live, baseline: Option<&Baseline>, drift: Option<Drift>) -> Self {
-        let kind = match ty {
-            FeatureType::Bool | FeatureType::String => Measure::Category,
-            FeatureType::Date => Measure::Date,
-            FeatureType::Timestamp => Measure::Timestamp,
-            FeatureType::Binary | FeatureType::Json | FeatureType::Array(_) | FeatureType::FixedArray { .. } => {
-                Measure::Length
-            }
-            _ => Measure::Number,
-        };
+        let kind = Measure::of(ty);
         Self {
             name: name.into(),
             r#type: ty.to_string(),
