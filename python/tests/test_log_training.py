@@ -2,7 +2,6 @@
 
 import itertools
 import json
-import os, shutil
 import random
 import re
 import shlex
@@ -207,8 +206,6 @@ def test_a_named_set_keeps_its_rows_fits_encoders_and_labels_another_version(sho
     assert again["budget_scaled"].tolist() == [-1, -1, 1, 1, 3, 3]
     assert (again["price"].tolist(), again["bought"].sum(), "stock" in again) == ([0, 1, 1, 2, 2, 3], 1, False)
 
-    if os.getenv("KEEP"):
-        shutil.copy(named.find(client._link, training.name).location + "/recipe.json", os.getenv("KEEP"))
     monkeypatch.setattr(named, "FORMAT", 2)
     with pytest.raises(stoa.StoaError, match="has format 3"):
         client.training_set(training.name)
