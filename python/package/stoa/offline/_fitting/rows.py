@@ -47,6 +47,7 @@ def fit_rows(training: Any, rows: Any) -> FitRows:
 class _DuckDBRows:
     def __init__(self, training: TrainingSet, rows: Any) -> None:
         self._training, self.name, self.view = training, training.name, training._view
+        self.view = self.view.get("logged_view") or self.view
         self._mask = np.ones(len(training), bool) if rows is None else np.asarray(rows)
         if self._mask.dtype != bool or self._mask.shape != (len(training),):
             raise InvalidInput(f"rows must have True or False for each of the {len(training):,} labels")
@@ -57,7 +58,7 @@ class _DuckDBRows:
         self.count = int(self._mask.sum())
 
     def distribution(self, column: str, kind: str) -> Distribution:
-        if column in inputs_of(self.view):
+        if column in inputs_of(self._training._view):
             values = input_values(column, kind, compress(self._training._labels.values(column), self._mask))
             return _of_input(column, kind, Counter(values))
         found = self._query(f'SELECT "{column}", count(*) FROM data GROUP BY 1')

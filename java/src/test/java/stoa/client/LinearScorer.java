@@ -10,12 +10,14 @@ import java.util.Arrays;
 /**
  * Serves a linear model and logs its scores. The encoders of a fitted view do all the preprocessing.
  *
- * <p>Arguments: URL, view, its key column, the model's name, and the intercept and weights with commas between them. For
- * each line of input, such as {@code request-81 4,7,9}, it prints the scores of those keys.
+ * <p>Arguments: URL, view, its key columns, the model's name, and the intercept and weights. Lists have commas. Each
+ * line of input has a request ID and a list for each key column, such as {@code request-81 12 4,7,9}. It prints the
+ * scores of those keys.
  */
 final class LinearScorer {
     public static void main(String[] arguments) throws IOException {
-        String view = arguments[1], keyColumn = arguments[2], model = arguments[3];
+        String view = arguments[1], model = arguments[3];
+        String[] keyColumns = arguments[2].split(",");
         double[] weights = Arrays.stream(arguments[4].split(","))
                 .mapToDouble(Double::parseDouble)
                 .toArray();
@@ -24,7 +26,10 @@ final class LinearScorer {
                 FeatureLogger logger = client.logger(view)) {
             for (String line = input.readLine(); line != null; line = input.readLine()) {
                 String[] request = line.split(" ");
-                Read read = Read.view(view).keys(keyColumn, request[1].split(","));
+                Read read = Read.view(view);
+                for (int at = 0; at < keyColumns.length; at++) {
+                    read = read.keys(keyColumns[at], request[1 + at].split(","));
+                }
                 try (Answer answer = client.read(read, Duration.ofSeconds(30))) {
                     double[] scores = score(answer, weights);
                     logger.log(answer, LogEntry.of(request[0]).model(model).prediction("prediction", scores));
