@@ -277,14 +277,14 @@ def test_a_restored_cluster_continues_the_log_and_erases_its_earlier_rows(here, 
 
 @pytest.mark.parametrize(("excluded", "kept"), [([], ["neither"]), (["pet"], ["neither", "pet"])])
 def test_a_table_in_format_5_says_which_columns_hold_keys(here, excluded, kept):
-    table = fixture_table(5)
+    table = fixture_table("5-log")
     erase(table, Erasure({"id": "Int32"}, [[5]], [1], 0, excluded))
     assert stored(table.storage.uri) == kept
     assert json.loads(table.state.to_json())["format"] == 5
 
 
 def test_retention_removes_every_old_row_and_reads_only_the_files_that_span_the_cutoff(here, monkeypatch):
-    table = fixture_table(5)
+    table = fixture_table("5-log")
     for days in ([44, 45, 46], [100]):
         append(table, [{"request_id": str(day), "log_position": 0, "_event_time": day * DAY_US} for day in days])
     months, read = [], table.read

@@ -1,9 +1,12 @@
 """Python, HTTP and Java log the same rows for the same request."""
 
 import json
+import os
+import re
 import shutil
 import struct
 import subprocess
+import sys
 import warnings
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
@@ -180,3 +183,14 @@ def test_the_java_example_logs_the_scores_that_it_returns(client, java):
     table = client.group("clients/numbers_log@1").history.read(progress=False).to_arrow()
     columns = table.select(["request_id", "item", "prediction", "log_model"]).to_pydict().values()
     assert list(zip(*columns, strict=True)) == [("r1", 1, 75.5, "linear@1"), ("r1", 2, 14.0, "linear@1")]
+
+
+@pytest.mark.full
+@needs_java
+def test_a_model_is_trained_served_from_both_languages_retrained_from_its_log_and_retired(java):
+    command = [sys.executable, ROOT / "python/examples/model_life.py", "--households=60", f"--java={java[-1]}"]
+    done = subprocess.run(command, text=True, capture_output=True, env=os.environ | {"OMP_NUM_THREADS": "1"})
+    assert done.returncode == 0, done.stderr
+    assert re.findall(r"(\w+) served [\d,]+ scores, equal to the offline ones", done.stdout) == ["Python", "Java"]
+    assert "Retrained on" in done.stdout and "rows from java, python" in done.stdout
+    assert "grocer/rank@2 is deprecated" in done.stderr

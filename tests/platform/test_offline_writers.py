@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import threading
+import time
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -116,6 +117,25 @@ def test_rows_survive_the_compaction_of_the_log_and_a_crash(small: Cluster) -> N
     assert trained(small) == [10, 20, 30]
     assert len(small.client().group(FULL).history.read().to_arrow()) == 3
     until(lambda: not spool(small))
+
+
+@pytest.mark.full
+def test_spooled_rows_survive_a_restore_and_a_split(small: Cluster, backups: str) -> None:
+    small.apply(project("shop"), CUSTOMER, group(NAME, WIDE, **OFFLINE), view(NAME), group(NOISE, WIDE))
+    assert small.archive().code == 0
+    small.write(NAME, {key: {"n": key, "text": f"row {key}"} for key in range(50)}, 60)
+    small.must("backup", backups)
+    small.must("restore", backups, "--group", FULL, "--overwrite", "--yes")
+    flood_until_spooled(small, "row 1")
+    small.must("partition", "split", small.first_partition(), "--wait", 120)
+    # The source of a split is kept for 90 s in any case.
+    end = time.monotonic() + 100
+    while time.monotonic() < end:
+        flood(small, 1)
+        time.sleep(5)
+
+    small.archiver()
+    assert small.train(NAME, [(key, ago()) for key in range(50)], wait=True) == list(range(50))
 
 
 @pytest.mark.full
