@@ -301,7 +301,7 @@ def _request_text(request_id: object) -> str:
 
 def _numbers(shown: Iterable[int]) -> list[int]:
     given = to_python(shown)
-    numbers = list(map(to_python, given)) if isinstance(given, Iterable) else [None]
+    numbers: list[Any] = list(map(to_python, given)) if isinstance(given, Iterable) else [None]
     if not all(type(number) is int and 0 <= number < 1 << 31 for number in numbers):
         raise InvalidInput("shown must list row numbers from 0; for a mask, pass numpy.flatnonzero(mask)")
     return numbers

@@ -72,14 +72,14 @@ impl ErasureScope {
                 roles.entry((key.role, key.entity)).or_default().push((key.key, column.ty, at));
             }
         }
-        let in_role = |((_, entity), keys): ((&str, &str), Vec<(&str, KeyType, usize)>)| {
+        let in_role = |entity: &str, keys: &[(&str, KeyType, usize)]| {
             let position = |wanted: &KeyColumn| {
                 keys.iter().find(|(name, ty, _)| *name == wanted.name && is_comparable(*ty, wanted.ty)).map(|of| of.2)
             };
             let positions: Vec<usize> = self.columns.iter().map(position).collect::<Option<_>>()?;
             Some(HeldKey { entity: entity.to_owned(), is_whole: keys.len() == positions.len(), positions })
         };
-        let mut held = Vec::from_iter(roles.into_iter().filter_map(in_role));
+        let mut held = Vec::from_iter(roles.iter().filter_map(|((_, entity), keys)| in_role(entity, keys)));
         // An alias belongs to the last name before it.
         let named = |at: &usize| columns.keys[..=*at].iter().rposition(|column| !column.name.contains('.'));
         let has_role = |positions: &[usize]| {
