@@ -109,9 +109,9 @@ def test_the_example_of_the_guide_logs_its_shown_rows(shop: Shop) -> None:
 @pytest.mark.parametrize("copies", [1, 100])
 def test_only_readers_of_the_view_may_log(shop: Shop, copies: int) -> None:
     entries = [shop.entry("rank", keys={"customer_id": None, "undeclared": 1})] * copies
-    stranger = shop.cluster.stoa("key", "create", f"k{copies}", "--project", "other", "--role", "owner").strip()
-    until("the key", lambda: shop.cluster.ask("GET", "/v1/session", stranger).ok)
-    refused = Shop(shop.cluster, stranger).log("rank", *entries)
+    outsider = shop.cluster.stoa("key", "create", f"k{copies}", "--project", "other", "--role", "owner").strip()
+    until("the key", lambda: shop.cluster.ask("GET", "/v1/session", outsider).ok)
+    refused = Shop(shop.cluster, outsider).log("rank", *entries)
     assert (refused.status_code, refused.json()["may_have_written"]) == (403, False)
     assert shop.log("rank", *entries).json()["logged"] == 3 * copies
 
