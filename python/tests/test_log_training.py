@@ -37,9 +37,9 @@ def ago(**duration):
 class Shop:
     """Products whose price is their number, and a logged view with an input."""
 
-    def __init__(self, client, *, personal=False, **view):
+    def __init__(self, client, **view):
         self.client, self.project = client, f"trained{next(_numbers)}"
-        features = [stoa.Feature("price", "Float32", personal=personal or None), stoa.Feature("stock", "Int8")]
+        features = [stoa.Feature("price", "Float32"), stoa.Feature("stock", "Int8")]
         self.group = stoa.FeatureGroup("items", project=self.project, entity="sold", features=features, history=True)
         fields = {
             "inputs": {"budget": "Float64"},
@@ -335,11 +335,23 @@ def test_links_aggregates_hidden_features_and_all_types_are_compared(shop, clien
     assert report["notes"] == ["Features with a hidden key are left out: price, stock."]
 
 
-@pytest.mark.filterwarnings("ignore:`personal` has no effect")
+def test_the_profile_of_a_log_keeps_no_input_of_one_request_or_added_key(shop, monkeypatch):
+    shop, profiles = shop(inputs={"address": "String"}, on_demand=[]), []
+    profile = statistics.profile
+    monkeypatch.setattr(statistics, "profile", lambda *given: profiles.append(profile(*given)) or profiles[-1])
+    requests = [*map(str, range(40)), *["one"] * 20]
+    shoppers = [*map(str, range(20)), *["frequent"] * 20, *[None] * 20]
+    address = ["common"] * 20 + ["secret"] * 40
+    rows = {"request_id": requests, "shopper": shoppers, "address": address}
+    shop.forge(**rows, item=range(60), log_position=range(60), log_time=ago(hours=1))
+    shop.view.log.training_set({"request_id": ["1"], "at": [ago()]}, "at", name="private")
+    assert "common" in profiles[0] and "secret" not in profiles[0]
+
+
 @pytest.mark.parametrize("engine", ["duckdb", pytest.param("spark", marks=pytest.mark.full)])
 def test_a_profile_keeps_no_input_or_derived_value_of_one_person(shop, monkeypatch, request, engine):
     on_demand = [stoa.OnDemandFeature("left", "price + 0.125")]
-    shop, profiles = shop(personal=True, inputs={"address": "String"}, on_demand=on_demand), []
+    shop, profiles = shop(inputs={"address": "String"}, on_demand=on_demand), []
     profile = statistics.profile
     monkeypatch.setattr(statistics, "profile", lambda *given: profiles.append(profile(*given)) or profiles[-1])
     items = [*range(100), *[77] * 100]

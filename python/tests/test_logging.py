@@ -181,6 +181,10 @@ def test_files_define_only_the_view_and_its_log_stays_as_long_as_the_view(shop, 
         client.drop("group", shop.log)
     with pytest.raises(stoa.InvalidInput, match="two columns named price"):
         client.apply(replace(shop.definition, logging=stoa.Logging(predictions=["price"])))
+    other = stoa.Entity("log_other", keys={"item_no": "Int64"})
+    with pytest.raises(stoa.InvalidInput, match="another column named item_no"):
+        client.apply(other, replace(shop.definition, logging=stoa.Logging(entities=[other])))
+    assert "online: true" not in command(client, "describe", shop.log)
     with pytest.raises(stoa.InvalidInput, match="set `logging` on its view"):
         client.apply(replace(shop.group, name="own_log", entity="stoa_log_row"))
 

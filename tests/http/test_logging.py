@@ -134,6 +134,10 @@ def test_only_readers_of_the_view_may_log(shop: Shop, copies: int) -> None:
             {"answer": {"time_us": 2**62, "rows": [{"values": {"price": 1}, "status": {"price": "stale"}}] * 3}},
             "future",
         ),
+        (
+            {"answer": {"time_us": 0, "rows": [{"values": {"price": 1}, "status": {"price": "stale"}}] * 3}},
+            "that the read returned",
+        ),
     ],
 )
 def test_an_invalid_entry_is_named_and_costs_no_other(shop: Shop, change: dict[str, Any], message: str) -> None:

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use stoa_env::{Entropy, OsEntropy};
 use stoa_protocol::backup::CatalogEntry;
-use stoa_protocol::catalog::Definition;
+use stoa_protocol::catalog::{Definition, GroupDefinition};
 use stoa_protocol::erasure::{Erasure, ErasureChange, ListId};
 use stoa_protocol::history::HistoryStatus;
+use stoa_protocol::logging::{LOG_ENTITY, log_entity};
 use stoa_protocol::tagged::Tag;
-use stoa_protocol::{ClusterId, Wire};
+use stoa_protocol::{ClusterId, FeatureGroup, Wire};
 
 use crate::{Error, Repository, compute};
 
@@ -66,12 +67,27 @@ stoa_protocol::wire_struct!(SavedErasures { lists: list });
 
 /// Whether a list covers one of the feature groups among `groups`, whose entities are in `catalog`.
 pub(crate) fn covers(list: &ListId, groups: &[CatalogEntry], catalog: &[CatalogEntry]) -> bool {
-    let entities = catalog.iter().filter_map(|entry| match &entry.definition {
+    let is_covered = coverage(list, catalog.iter().map(|entry| &entry.definition));
+    groups.iter().any(|entry| matches!(&entry.definition, Definition::Group(group) if is_covered(group)))
+}
+
+/// A test of whether a list covers a feature group whose entity is among `definitions`.
+pub(crate) fn coverage<'a>(
+    list: &'a ListId,
+    definitions: impl Iterator<Item = &'a Definition>,
+) -> impl Fn(&GroupDefinition) -> bool {
+    let entities = BTreeSet::from_iter(definitions.filter_map(|definition| match definition {
         Definition::Entity(entity) if list.scope.positions(entity).is_some() => Some(&entity.name),
         _ => None,
-    });
-    let entities: BTreeSet<&String> = entities.collect();
-    groups.iter().any(|entry| matches!(&entry.definition, Definition::Group(group) if entities.contains(&group.entity)))
+    }));
+    move |group| {
+        let log = || FeatureGroup {
+            entity: log_entity(),
+            features: group.features.clone(),
+            ..FeatureGroup::simple(0, &group.name, &[], &[])
+        };
+        if group.entity == LOG_ENTITY { list.scope.covers(&log()) } else { entities.contains(&group.entity) }
+    }
 }
 
 /// Combines the copies of each list.

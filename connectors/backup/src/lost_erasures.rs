@@ -9,7 +9,7 @@ use stoa_protocol::catalog::Definition;
 use stoa_protocol::erasure::{Erasure, ErasureChange, KeyHash, ListId};
 use stoa_protocol::{ClusterId, ErrorClass};
 
-use crate::erasures::{ERASURES, merge};
+use crate::erasures::{ERASURES, coverage, merge};
 use crate::error::first_few;
 use crate::{Error, Repository};
 
@@ -175,14 +175,9 @@ impl fmt::Display for LostErasures {
 /// Whoever may erase a list's keys sees all of these.
 async fn covered_groups<T: Transport>(client: &Client<T>, list: &ListId) -> Result<Vec<String>, Error> {
     let definitions = client.definitions(&[]).await?;
-    let entities = BTreeSet::from_iter(definitions.iter().filter_map(|definition| match definition {
-        Definition::Entity(entity) if list.scope.positions(entity).is_some() => Some(&entity.name),
-        _ => None,
-    }));
+    let is_covered = coverage(list, definitions.iter());
     Ok(Vec::from_iter(definitions.iter().filter_map(|definition| match definition {
-        Definition::Group(of) if entities.contains(&of.entity) => {
-            Some(format!("{}/{}@{}", of.project, of.name, of.version))
-        }
+        Definition::Group(of) if is_covered(of) => Some(format!("{}/{}@{}", of.project, of.name, of.version)),
         _ => None,
     })))
 }

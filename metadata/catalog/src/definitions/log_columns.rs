@@ -45,7 +45,10 @@ impl Catalog {
         let mut columns = Vec::from_iter(known.view.keys.iter().map(LogColumn::of_key));
         let key_count = columns.len();
         columns.extend(known.on_demand.iter().flat_map(|of| &of.inputs).map(LogColumn::of_input));
-        columns.extend(self.served_columns(known));
+        let mut from_view = BTreeSet::from_iter(known.view.keys.iter().map(|key| key.name.clone()));
+        columns.extend(self.served_columns(known).into_iter().inspect(|of| {
+            from_view.insert(of.feature.name.clone());
+        }));
         for entity in &known.definition.entities {
             for key in &self.require_entity(&entity.entity)?.keys {
                 let given = entity.keys.iter().find(|given| given.key == key.name);
@@ -65,6 +68,14 @@ impl Catalog {
                     added - 1
                 });
                 let (aliases, alias) = (&mut columns[at].feature.aliases, LoggedKey::new(entity, entity, &key.name));
+                let suffix = format!("/{entity}.{}", key.name);
+                if from_view.contains(&key.name) && !aliases.iter().any(|alias| alias.ends_with(&suffix)) {
+                    return bad_request(format!(
+                        "its log cannot hold the key of {entity}, because the view has another column named {}; rename \
+                         that column, or remove {entity} from the `entities` of `logging`",
+                        key.name
+                    ));
+                }
                 aliases.extend(Some(alias.to_alias()).filter(|alias| !aliases.contains(alias)));
             }
         }

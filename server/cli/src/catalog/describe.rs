@@ -96,7 +96,8 @@ impl DescribeCommand {
             as_json["checks"] = serde_json::json!(CheckDefinition::all(checks));
         }
         if let Ok(Some(why)) = client.unserved(&group.full_name()).await {
-            as_text += &usage::line("not served", &why.explain(&group.full_name()));
+            let reason = if group.is_log() { "a log is offline-only".into() } else { why.explain(&group.full_name()) };
+            as_text += &usage::line("not served", &reason);
             as_json["unserved"] = why.name().into();
         }
         // Show the definition even without history status, which an older cluster or one without a metadata leader

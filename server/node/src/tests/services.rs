@@ -109,7 +109,7 @@ async fn writes_are_rejected_by_a_replica_that_does_not_lead() {
 async fn reads_fail_on_a_replica_that_has_not_caught_up() {
     let (_cluster, access, replicas) = lowest().await;
     let (metadata, memory) = (Metadata::new(&access, &replicas), MemoryAdmission::new(&replicas.table));
-    let reads = Reads::new(&access, &replicas, &ChangeStreams::new(&metadata, &memory));
+    let reads = Reads::new(&access, &replicas, &ChangeStreams::new(&metadata, &Writes::new(&metadata, &memory)));
     let partition = host_one_partition(&replicas).await;
     let request = ReadRequest {
         level: ReadLevel::default(),
@@ -134,8 +134,9 @@ async fn placement_leaves_a_drain_to_the_metadata_leader() {
     let (_cluster, access, replicas) = lowest().await;
     let metadata = Metadata::new(&access, &replicas);
     let memory = MemoryAdmission::new(&replicas.table);
-    let streams = ChangeStreams::new(&metadata, &memory);
-    let erasure = Eraser::new(&metadata, &Writes::new(&metadata, &memory), &streams);
+    let writes = Writes::new(&metadata, &memory);
+    let streams = ChangeStreams::new(&metadata, &writes);
+    let erasure = Eraser::new(&metadata, &writes, &streams);
     let federation = FederationEndpoint::new(&metadata, &Reads::new(&access, &replicas, &streams));
     let health = Health::new(&metadata, &memory, &federation, &Recovery::new(&metadata));
     let placement = Placement::new(&metadata, &memory, &streams, &erasure, &health);

@@ -77,6 +77,11 @@ class LoggedRows:
         return {name: kind for name, kind in self.group.features.items() if name in marked}
 
     @property
+    def added_keys(self) -> list[str]:
+        """Those of `keys` that only the logging has."""
+        return [name for name in self.keys if not self.view or name not in self.view.keys]
+
+    @property
     def features(self) -> list[str]:
         """The logged features that the view returns, in its order."""
         return [name for name in self.require_view().features if name in self.group.features]
@@ -144,7 +149,7 @@ class LoggedRows:
     def join(self, labels: SpooledRows, name: str | None, outcomes: LabelSource | None) -> LogTrainingSet:
         """Adds the logged columns to labels that start with `IDENTITY`. `outcomes` is the source of the others."""
         view = self.view._open().definition() if self.view else None
-        definition = log_definition(self.name, self.group._reopen().definition(), view)
+        definition = log_definition(self.name, self.group._reopen().definition(), view, self.added_keys)
         source = LabelSource(self.group.name, _ENTITY, [*self.keys, *(outcomes.keys if outcomes else ())], outcomes)
         options = build.Options(name=name, memory_limit=self.options.memory_limit, progress=self.options.progress)
         joined: LogTrainingSet = build.build_from_log(self.link, self.group, definition, labels, source, options)

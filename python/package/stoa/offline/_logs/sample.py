@@ -14,7 +14,7 @@ import pyarrow as pa
 from ..._arrow import type_of
 from ...errors import InvalidInput
 from .._training.on_demand import _encode
-from .._training.request_columns import Units, request_columns
+from .._training.request_columns import Units, in_log, request_columns
 from .._training.sketches import SAMPLE_ROWS_MAX
 from .._training.statistics import draw
 from .._training.training_set import _cast
@@ -34,11 +34,11 @@ def sample(logged: LoggedRows, names: Sequence[str]) -> dict[str, Any]:
     known = [name for name in (*view.inputs, *view.features) if name in types]
     if unknown := [name for name in names if name not in known]:
         raise InvalidInput(f"the log of {view.name} has no input or feature {unknown[0]!r}")
-    requests = request_columns(logged.link, definition)
+    requests = in_log(request_columns(logged.link, definition), logged.added_keys, [REQUEST_ID, *types])
     units = {one["name"]: (tuple(one["keys"]),) for one in definition["columns"]} | requests
     wanted = [name for name in known if name in names or not names]
     # A hidden link is not logged, so the keys that it leads to cannot be told apart.
-    omitted = [name for name in wanted if not all(key in types for keys in units[name] for key in keys)]
+    omitted = [name for name in wanted if name not in requests and not all(key in types for key in units[name][0])]
     batches: dict[tuple[Units, bool], list[str]] = {}
     for name in (name for name in wanted if name not in omitted):
         batches.setdefault((units[name], name in requests), []).append(name)
@@ -47,12 +47,9 @@ def sample(logged: LoggedRows, names: Sequence[str]) -> dict[str, Any]:
     columns = {}
     with rows._engine.connection.cursor() as cursor:
         data = cursor.sql(rows._with_keys)
-        [(request_count,)] = data.aggregate(f"count(DISTINCT {REQUEST_ID})").fetchall()
         for (unit, is_of_request), members in batches.items():
-            # The rows of one request are alike, so more rows than requests would overstate the certainty.
-            limit = min(SAMPLE_ROWS_MAX, request_count) if is_of_request else SAMPLE_ROWS_MAX
             keyed = data if is_of_request else data.filter(" AND ".join(f'"{key}" IS NOT NULL' for key in unit[0]))
-            for name, values in zip(members, draw(keyed, unit, members, limit).columns, strict=True):
+            for name, values in zip(members, draw(keyed, unit, members, SAMPLE_ROWS_MAX).columns, strict=True):
                 encoded = _encoded(values, types[name])
                 columns[name] = {"name": name, "type": types[name], "population": total, "values": encoded}
     notes = [f"Features with a hidden key are left out: {', '.join(omitted)}."] * bool(omitted)

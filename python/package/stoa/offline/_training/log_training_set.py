@@ -24,16 +24,20 @@ from .duckdb_job import DuckDBJob
 from .history_labels import LabelSource
 from .join import TrainingReport
 from .on_demand import inputs_of, outputs_of
-from .request_columns import Units
+from .request_columns import Units, in_log
 from .roles import direct_definition
 from .spooled_rows import SpooledRows
 from .training_set import TrainingSet
 
 
-def log_definition(name: str, log: Mapping[str, Any], view: Mapping[str, Any] | None) -> dict[str, Any]:
+def log_definition(
+    name: str, log: Mapping[str, Any], view: Mapping[str, Any] | None, added_keys: Sequence[str]
+) -> dict[str, Any]:
     """A view of all columns of a log. `logged_view` is the definition of the view `name`, or None if it was dropped."""
     positions = {one["name"]: at for at, one in enumerate(log["features"]) if not one["dropped"]}
-    return direct_definition(log, positions) | {"name": name, "logged_view": view}
+    # With this TTL, a label whose row was erased does not take an earlier row with the same request ID.
+    exact = {**log, "ttl_us": 1, "serve_last": False}
+    return direct_definition(exact, positions) | {"name": name, "logged_view": view, "added_keys": list(added_keys)}
 
 
 def is_log(definition: Mapping[str, Any]) -> bool:
@@ -127,7 +131,7 @@ class LogJob(DuckDBJob):
     def profile(self, online_rows: Mapping[int, Sequence[int]], requests: Mapping[str, Units]) -> str:
         view, logged = self._view["logged_view"], set(self._joined.columns)
         columns = [one for one in view["columns"] if not one["hidden"] and {one["name"], *one["keys"]} <= logged]
-        requests = {name: units for name, units in requests.items() if {name, *chain(*units)} <= logged}
+        requests = in_log(requests, self._view["added_keys"], {*logged, "request_id"})
         data = self._engine.connection.sql(self._with_keys())
         return statistics.profile(data, view | {"columns": columns}, online_rows, requests)
 

@@ -94,8 +94,10 @@ def profile(
             for part in _limit_texts(batch):
                 for levels in _entries(engine, part, is_missing, sample):
                     entries[levels[0]["name"]] = [entry | online for entry in levels]
-    # These come last, so that they are left out first.
-    return _encode([*(entries[feature.name] for feature in features), *_request_entries(engine, view, requests or {})])
+    stored = _fit([entries[feature.name] for feature in features], PROFILE_BYTES_MAX - len(_encode([])))
+    # Inputs and on-demand features get the remaining space, so they cost the stored features no detail.
+    room = PROFILE_BYTES_MAX - len(_encode(stored).encode())
+    return _encode([*stored, *_fit(list(_request_entries(engine, view, requests or {})), room)])
 
 
 def draw(data: Any, units: Units, names: Sequence[str], limit: int) -> pa.Table:
@@ -366,21 +368,24 @@ def _entries(
         yield [{"name": feature.name, "keys": len(rows), **counts, **entry} for entry in entries]
 
 
-def _encode(features: Sequence[Sequence[Mapping[str, Any]]]) -> str:
-    """Uses the most detailed entries that fit. If none do, the last features are left out."""
-    head, tail = f'{{"version":{PROFILE_VERSION},"revision":{PROFILE_REVISION},"features":[', "]}"
+def _encode(entries: Sequence[str]) -> str:
+    return f'{{"version":{PROFILE_VERSION},"revision":{PROFILE_REVISION},"features":[{",".join(entries)}]}}'
+
+
+def _fit(features: Sequence[Sequence[Mapping[str, Any]]], room: int) -> list[str]:
+    """The most detailed entries that fit into `room` bytes. If none do, the last features are left out."""
     for level in range(len(DETAIL)):
         kept: list[str] = []
-        size = len(head) + len(tail)
+        size = 0
         for entries in features:
             text = json.dumps(entries[level], separators=(",", ":"), ensure_ascii=False)
             size += len(text.encode()) + 1
-            if size > PROFILE_BYTES_MAX:
+            if size > room:
                 break
             kept.append(text)
         if len(kept) == len(features):
             break
-    return head + ",".join(kept) + tail
+    return kept
 
 
 def _time(number: float, unit: str) -> Any:

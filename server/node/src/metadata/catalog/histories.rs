@@ -13,7 +13,7 @@ use stoa_protocol::message::GroupRequest;
 use stoa_protocol::restore_step::TAKEOVERS;
 use stoa_protocol::source_status::{PROBLEM_BYTES_MAX, WORKER_NAME_BYTES_MAX};
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::versions::{QUALITY_VERSION, RECOVERY_VERSION};
+use stoa_protocol::versions::{LOGGING_VERSION, QUALITY_VERSION, RECOVERY_VERSION};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion, Wire};
 use stoa_raft::metadata::MetadataMachine;
 
@@ -81,7 +81,11 @@ impl CatalogRequests {
         let read = |of: &MetadataMachine| (CatalogRecords::of(of), of.state().loads.clone(), of.state().takeovers());
         let (recorded, loads, mut takeovers) = self.metadata.read_metadata(timeout, read).await?;
         let (catalog, now_us) = (&recorded.catalog, self.clock.cluster_time_us());
-        let histories = recorded.histories(who, now_us);
+        let mut histories = recorded.histories(who, now_us);
+        if client_version < Some(LOGGING_VERSION) {
+            // An older archiver would keep one row per key of a log, and could not erase from it.
+            histories.retain(|status| !recorded.group(status.group_id).is_ok_and(FeatureGroup::is_log));
+        }
         if client_version < Some(QUALITY_VERSION) {
             let groups = histories.iter().filter_map(|status| recorded.group(status.group_id).ok());
             for group in groups.filter(|group| catalog.checks(group).fingerprint() != 0) {

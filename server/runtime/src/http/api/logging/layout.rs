@@ -99,6 +99,9 @@ impl<'a> LogLayout<'a> {
             _ => return Err(Problem::malformed("it needs one `answer`, with the rows of its read")),
         };
         let event_time = served.time_us;
+        if event_time <= 0 {
+            return Err(Problem::invalid("the answer's time_us must be the one that the read returned"));
+        }
         if event_time > RealClock.wall().0 + EVENT_FUTURE_US_MAX {
             return Err(Problem::new(ErrorCode::EventInFuture, "the answer's time_us is in the future"));
         }

@@ -113,8 +113,7 @@ async fn log(caller: &ApiCaller, path: &NamePath, payload: &RequestBody, outcome
         let count = answer.as_ref().map(BinaryAnswer::rows).or(entry.as_ref().ok().map(LogEntry::rows)).unwrap_or(0);
         let made = match entry {
             Ok(entry) => layout.rows(context, &entry, answer.as_ref()).await,
-            Err(problem) if answer.is_some() => Err(problem),
-            Err(problem) => return Err(in_entry(at, problem)),
+            Err(problem) => Err(problem),
         };
         let mut kept = 0;
         match made {
