@@ -127,7 +127,6 @@ def test_readers_leave_out_pending_rows_and_the_erasure_waits_for_dropped_logs(c
     assert [stored(table) for table in tables] == [["half"]] * 2
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("how", ["command", "sweep"])
 def test_an_entity_that_only_shares_the_key_name_needs_a_decision(cluster, how):
     owner, pet = (Entity(f"{how}_{name}", keys={how: "Int64"}) for name in ("owner", "pet"))
@@ -151,6 +150,7 @@ def test_an_entity_that_only_shares_the_key_name_needs_a_decision(cluster, how):
     with pytest.raises(stoa.InvalidInput, match=f"{pet.name} has the same key columns"):
         cluster.forget(owner.name, **{how: 5})
     forget(exclude=[pet.name])
+    # The erasure has compacted the Raft logs. That is no gap in a log that is created later.
     logged(cluster, item_view(cluster, how, logging=Logging(entities=[pet]))[1], pet={how: 5})
     assert stored(table) == readable(cluster, f"{how}/rank_log@1") == ["pet"]
     forget(include=[pet.name])

@@ -336,7 +336,7 @@ def test_links_aggregates_hidden_features_and_all_types_are_compared(shop, clien
 
 
 def test_the_profile_of_a_log_keeps_no_input_of_one_request_or_added_key(shop, monkeypatch):
-    shop, profiles = shop(inputs={"address": "String"}, on_demand=[]), []
+    shop, profiles = shop(inputs={"address": "String"}, on_demand=[stoa.OnDemandFeature("left", "price")]), []
     profile = statistics.profile
     monkeypatch.setattr(statistics, "profile", lambda *given: profiles.append(profile(*given)) or profiles[-1])
     requests = [*map(str, range(40)), *["one"] * 20]

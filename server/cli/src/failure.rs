@@ -5,6 +5,7 @@ use stoa_client::{AdminError, CallError, ConnectError, ReadError, ScanError, Wri
 use stoa_erasure::ErasureError;
 use stoa_load::LoadFailure;
 use stoa_protocol::{ErrorClass, ErrorCode};
+use stoa_runtime::statistics::StatisticsError;
 
 use crate::rows::load::error::FailedLoad;
 
@@ -28,6 +29,8 @@ fn classify(error: &(dyn std::error::Error + 'static)) -> Option<(ErrorClass, Op
     } else if let Some(ErasureError::Cluster(error)) = error.downcast_ref() {
         classify(error)?
     } else if let Some(ErasureError::Group(error)) = error.downcast_ref() {
+        classify(error)?
+    } else if let Some(StatisticsError::Request(error)) = error.downcast_ref() {
         classify(error)?
     } else if let Some(error) = error.downcast_ref::<LoadFailure>() {
         match error {

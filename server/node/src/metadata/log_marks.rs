@@ -4,11 +4,13 @@
 use std::time::Duration;
 
 use stoa_cluster::history_starts::AppliedIndexes;
-use stoa_protocol::about::FullName;
+use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::extension::Extensions;
 use stoa_protocol::federation::{FederationCommand, Step};
 use stoa_protocol::health::{ProbeAnswer, ProbeRequest};
 use stoa_protocol::history::HistorySetting;
+use stoa_protocol::logging::{Logging, log_name};
 use stoa_protocol::message::Kind;
 use stoa_protocol::{ErrorBody, LogIndex};
 use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
@@ -20,9 +22,10 @@ use super::propose::Attempt;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Metadata {
-    /// Commits a [mark](stoa_cluster::history_starts) if `command` would enable the history of a feature group.
+    /// Commits a [mark](stoa_cluster::history_starts) if `command` would enable a history or create a log.
     pub(crate) async fn mark_logs_before(&self, command: &MetadataCommand, timeout: Duration) -> Result<(), ErrorBody> {
-        let definitions: Vec<&Definition> = match command.split().0 {
+        let (base, extensions) = command.split();
+        let definitions: Vec<&Definition> = match base {
             MetadataCommand::Define(_) | MetadataCommand::Change(_) | MetadataCommand::Federate(_) => {
                 command.definitions()
             }
@@ -33,7 +36,13 @@ impl Metadata {
             let known = state.catalog.group_named(&group.project, &group.name, group.version);
             known.is_none_or(|known| state.catalog.history(known.group.id).is_none())
         };
-        let enables_history = |definition: &Definition| matches!(definition, Definition::History(of) if of.setting != HistorySetting::Off && is_new(&of.group));
+        let enables_history = |definition: &Definition| match (definition, definition.subject()) {
+            (Definition::History(of), _) => of.setting != HistorySetting::Off && is_new(&of.group),
+            (_, Some(Subject::View(view))) => {
+                is_new(&log_name(&view)) && extensions.get(&Subject::View(view)).is_some_and(Extensions::has::<Logging>)
+            }
+            _ => false,
+        };
         if !(definitions.into_iter().any(enables_history) || brings_history(&state, command))
             || state.check_version(command).is_err()
         {

@@ -120,10 +120,11 @@ fn prepare_change(
             let mut entities = exported_entities(catalog, who, &export.view)?;
             export.check()?;
             (export.created_us, export.created_by) = (now_us, who.to_string());
-            // If a training set takes its labels from a feature group's history, its export is recorded twice: first
-            // for that feature group, then for the view. Keep the entity of the first record.
+            // If a training set takes its labels from a feature group's history, its export is recorded first for that
+            // feature group, then for a log if it has one, then for the view. Keep the entities of the earlier records.
             let earlier = records.exports(None).find(|of| of.path == export.path && of.key() == export.key());
-            entities.extend(earlier.and_then(|of| group_entity(catalog, who, &of.view)));
+            let earlier = earlier.filter(|of| group_entity(catalog, who, &of.view).is_some());
+            entities.extend(earlier.into_iter().flat_map(|of| of.entities.clone()));
             export.entities = Vec::from_iter(entities);
             let view = export.view.to_string();
             ("training export", json!({"view": view, "path": export.path, "training_set": export.training_set}))
