@@ -208,6 +208,15 @@ def flattened(rows):
     return np.array([np.hstack([np.nan if value is None else value for value in row]) for row in rows], np.float32)
 
 
+def test_a_float32_on_an_edge_is_in_the_bucket_that_starts_there(client, view, training):
+    weights = ROWS.weight[:TRAINED].to_numpy(np.float32)
+    edges = np.unique(weights)
+    fitted = view.fit(training, [Buckets("weight", edges=[float(str(edge)) for edge in edges])], version=70)
+    client.apply(fitted)
+    found = client.view(fitted).get(LABELS[:TRAINED], inputs={"budget": 0}).to_numpy(["weight_bucket"])
+    np.testing.assert_array_equal(found[:, 0], np.searchsorted(edges, weights, "right"))
+
+
 def test_rust_python_http_and_training_sets_give_the_same_matrix(client, encoded, matrix):
     assert list(encoded.features)[:5] == ["flat", "end", "shard", "one_income", "price_scaled"]
     assert matrix.shape == (KEYS, 24) and np.isnan(matrix).any()

@@ -180,6 +180,8 @@ def test_outcomes_come_from_files_and_history_and_mistakes_are_named(shop, clien
     ]:
         with pytest.raises(stoa.InvalidInput, match=message):
             log.training_set(outcomes, **{"time": "at"} | options)
+    with pytest.warns(UserWarning, match="no rows for this period and model"):
+        log.training_set(good, "at", model="mistyped")
     with pytest.warns(UserWarning, match="still open"):
         assert log.training_set(good, "at", window="1h").to_numpy().shape == (0, 3)
     with pytest.warns(UserWarning, match="no logged row has an outcome"):

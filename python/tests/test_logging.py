@@ -12,6 +12,7 @@ from pathlib import Path
 from uuid import UUID
 
 import numpy as np
+import pandas as pd
 import pytest
 
 import stoa
@@ -93,12 +94,16 @@ def test_the_log_has_the_shown_rows_with_their_keys_inputs_values_statuses_and_p
 def test_mistakes_raise_even_outside_the_sample_and_log_nothing(shop, doubles):
     shop = shop(sample=0, entities=["log_buyer"])
     answer, buyer = shop.get(), {"keys": {"buyer_no": None}}
+    indexed = shop.view.get(pd.DataFrame({"item_no": [1, 2]}, index=[1, 0]), inputs={"budget": 5.0})
     with shop.view.logger() as logger:
         for message, arguments, options in [
             ("an answer of", (doubles.get([1]), "r"), buyer),
             ("request ID has 0 bytes", (answer, ""), buyer),
             ("expected a string", (answer, None), buyer),
             ("has 2 values", (answer, "r", [1, 2]), buyer),
+            ("1 value for 3 rows", (answer, "r", np.ones(1)), buyer),
+            ("different indexes", (indexed, "r", pd.Series([1.0, 2.0])), buyer),
+            ("not index labels", (indexed, "r"), buyer | {"shown": pd.Index([1])}),
             ("shape", (answer, "r", np.ones((3, 2))), buyer),
             ("row 3 was shown", (answer, "r"), buyer | {"shown": [3]}),
             ("flatnonzero", (answer, "r"), buyer | {"shown": np.array([True, False, True])}),

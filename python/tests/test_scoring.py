@@ -125,6 +125,7 @@ def test_every_key_is_combined_with_the_other_keys_and_inputs(shop):
     assert (rows["customer_id"], rows["product_id"]) == ([1, 1, 1, 2, 2, 2, 3, 3, 3], [7, 9, None] * 3)
     assert (rows["offered"], rows["liking"]) == ([5, 30, None] * 3, [1, *[None] * 6, 2, None])
     assert rows["scored_at"] == [scoring.report.at] * 9
+    assert scoring.to_numpy(["offered", "liking"], missing=-1)[:3].tolist() == [[5, 1], [30, -1], [-1, -1]]
     assert_agrees(shop.offer, scoring)
     customers = pd.DataFrame({"Customer ID": ["1"], "note": ["ignored"]})
     assert column(shop.offer, "bought", other_keys=customers, inputs={"discount": 0}) == [True, False, False]

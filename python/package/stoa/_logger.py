@@ -21,6 +21,7 @@ from ._answer import Answer
 from ._buffer import close_at_exit, forget_closed
 from ._greenlets import blocking
 from ._inputs import input_values, request_inputs, to_python
+from ._keys import check_aligned, index_of, is_a
 from ._link import Handle
 from ._terminal import escape_line
 from ._unavailable import UnavailableAnswer
@@ -107,6 +108,7 @@ class Logger:
             request_id = _request_text(request_id)
         if not (isinstance(model, str | None) and isinstance(keys, Mapping | None)):
             raise InvalidInput("model must be a string, and keys a dict")
+        _check_pairing(answer, predictions, shown)
         entry = _Entry(answer, (request_id, model), predictions, keys or {}, None if shown is None else _numbers(shown))
         return self._own_sender().add(entry)
 
@@ -265,6 +267,21 @@ class _Sender:
             logging.getLogger("stoa").warning(
                 "%s: dropped %d logged rows: %s", self.name, rows, escape_line(counts.error or "")
             )
+
+
+def _check_pairing(answer: Answer, predictions: Any, shown: Any) -> None:
+    """Refuses arguments that would put a prediction on the wrong row."""
+    columns = predictions.values() if isinstance(predictions, Mapping) else (predictions,)
+    index = answer._index
+    for values in columns:
+        if isinstance(values, np.ndarray) and values.shape in ((1,), (1, 1)) and len(answer) != 1:
+            raise InvalidInput(f"a prediction has 1 value for {len(answer)} rows; for the same in all, pass a scalar")
+        if index is not None and (own := index_of(values)) is not None and not own.equals(index):
+            raise InvalidInput("the predictions and the keys have different indexes; reindex them, or pass an array")
+    if len(columns) > 1:
+        check_aligned(columns)
+    if index is not None and is_a(shown, "pandas", "Index") and not np.array_equal(index, np.arange(len(index))):
+        raise InvalidInput("shown takes row numbers, not index labels; pass keys.index.get_indexer(labels)")
 
 
 def _log(native: _native.Logger, entry: _Entry) -> bool:

@@ -48,6 +48,9 @@ class Columns:
             f"{name} is {declared}; encode a number or a string that an on-demand feature derives from it"
         )
 
+    def is_float32(self, name: str) -> bool:
+        return self._types[name] == "Float32"
+
     def values(self, name: str, instead: str) -> Distribution:
         """For constants that are values of the column. `instead` says what to do if it is protected."""
         self._refuse_keys(name, instead)

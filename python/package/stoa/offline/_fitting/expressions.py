@@ -57,7 +57,7 @@ class Expressions:
             buckets = _count("buckets", encoder.buckets, 1, HASH_BUCKETS_MAX)
             return column, f"hash_bucket({_categorical(column, encoder).sql}, {buckets})", buckets
         _numeric(column, encoder)
-        edges = _quantile_edges(column, encoder.count) if encoder.edges is None else _plain(encoder.edges)
+        edges = _quantile_edges(column, encoder.count) if encoder.edges is None else _given_edges(column, encoder.edges)
         if not edges:
             return column, f"CASE WHEN {column.sql} IS NOT NULL THEN 0 END", 1
         return column, f"bucket({column.sql}, {self._table(column, 'edges', edges)})", len(edges) + 1
@@ -142,6 +142,15 @@ def _categories(column: Column, given: Sequence[Any] | None) -> list[Any]:
     if not categories or not all(isinstance(value, wanted | None) for value in categories):
         raise InvalidInput(f"the categories of {column.name} must be one or more {column.kind}s, or None")
     return categories
+
+
+def _given_edges(column: Column, given: Sequence[float]) -> list[Any]:
+    """The Float32 for 0.7 is less than 0.7, but belongs to the bucket that starts there."""
+    edges = _plain(given)
+    if not column.columns.is_float32(column.name):
+        return edges
+    with np.errstate(over="ignore"):
+        return [min(edge, float(np.float32(edge))) if isinstance(edge, float) else edge for edge in edges]
 
 
 def _plain(values: Sequence[Any]) -> list[Any]:

@@ -40,7 +40,8 @@ def compute(
         report = ScoringReport.of(view["name"], at_us, query.groups, counts, gaps)
         rows = job.result(None, None)
         if options.spark is None:
-            return ScoringSet((part.drop_columns(TIME_COLUMN) for part in rows._parts()), report, on_export)
+            parts = (part.drop_columns(TIME_COLUMN) for part in rows._parts())
+            return ScoringSet(parts, {name: rows._types[name] for name in rows._joined.columns}, report, on_export)
         frame = rows.drop(TIME_COLUMN)
         frame.scoring_report = report
         return frame

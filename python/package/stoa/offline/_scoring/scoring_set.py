@@ -1,11 +1,14 @@
 """The result of `View.scoring_set`."""
 
-from collections.abc import Callable, Iterator
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from itertools import chain
+from typing import Any
 
 import pyarrow as pa
+from numpy.typing import DTypeLike, NDArray
 
 from ..._terminal import join_lines
 from .._tables.schema import TIME
@@ -13,6 +16,7 @@ from .._tables.state import HistoryGap
 from .._training.export import with_pandas_types
 from .._training.join import TrainingReport, _names_by_value
 from .._training.spooled_rows import SpooledRows
+from .._training.training_set import feature_matrix
 
 
 @dataclass(frozen=True)
@@ -52,11 +56,21 @@ class ScoringSet(SpooledRows):
     """
 
     def __init__(
-        self, parts: Iterator[pa.Table], report: ScoringReport, on_export: Callable[[str], None] | None
+        self,
+        parts: Iterator[pa.Table],
+        features: Mapping[str, pa.DataType],
+        report: ScoringReport,
+        on_export: Callable[[str], None] | None,
     ) -> None:
         first = next(parts)
         super().__init__(first.schema, chain([first], parts), on_export)
-        self.report = report
+        self.report, self._feature_types = report, features
+
+    def to_numpy(
+        self, columns: Sequence[str] | None = None, *, dtype: DTypeLike | None = None, missing: float = math.nan
+    ) -> NDArray[Any]:
+        """Returns the matrix that `Answer.to_numpy` gives for these features. It has no keys or inputs."""
+        return feature_matrix(self.report.view, self._feature_types, self._parts(), columns, dtype, missing)
 
     def batches(self) -> Iterator[pa.RecordBatch]:
         """Yields the rows in order, about 32 MiB at a time. Their `to_pandas` has nullable integers and booleans."""

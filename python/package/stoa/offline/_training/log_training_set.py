@@ -73,7 +73,9 @@ class OutcomeReport:
     def _warning(self, keys: Sequence[str]) -> str | None:
         if self.open and not self.rows:
             return f"the window of all {self.open:,} logged rows is still open, so the training set is empty"
-        if self.with_outcome or not self.rows:
+        if not self.rows:
+            return "the log has no rows for this period and model, so the training set is empty"
+        if self.with_outcome:
             return None
         if self.outside_window:
             return "no logged row has an outcome in its window; check the window, and the outcomes' time zone"

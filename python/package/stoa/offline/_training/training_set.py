@@ -78,12 +78,8 @@ class TrainingSet:
         self, columns: Sequence[str] | None = None, *, dtype: DTypeLike | None = None, missing: float = math.nan
     ) -> NDArray[Any]:
         """Returns the matrix that `Answer.to_numpy` gives for these features. It has none of the labels' columns."""
-        names = self._joined.columns if columns is None else [columns] if isinstance(columns, str) else list(columns)
-        if unknown := [name for name in names if name not in self._joined.columns]:
-            raise InvalidInput(f"{self.view} has no feature {unknown[0]}; available: {', '.join(self._joined.columns)}")
-        if dtype is None:
-            dtype = np.float32 if all(_fits_float32(self._types[name]) for name in names) else np.float64
-        return np.concatenate([matrix(part.select(names), dtype, missing) for part in self._features()])
+        types = {name: self._types[name] for name in self._joined.columns}
+        return feature_matrix(self.view, types, self._features(), columns, dtype, missing)
 
     def to_parquet(self, path: str | os.PathLike[str], *, progress: Progress = True) -> None:
         """Writes or replaces one Parquet file, local or `s3://BUCKET/KEY`, atomically and in bounded memory.
@@ -140,6 +136,23 @@ def batch_rows(types: Iterable[pa.DataType]) -> int:
 def _cast(column: pa.ChunkedArray, kind: pa.DataType) -> pa.Array | pa.ChunkedArray:
     # pyarrow can crash when it casts lists without any item to a fixed size.
     return pa.nulls(len(column), kind) if column.null_count == len(column) else column.cast(kind)
+
+
+def feature_matrix(
+    view: str,
+    types: Mapping[str, pa.DataType],
+    parts: Iterable[pa.Table],
+    columns: Sequence[str] | None,
+    dtype: DTypeLike | None,
+    missing: float,
+) -> NDArray[Any]:
+    """`to_numpy` of rows that have the features of `types`."""
+    names = list(types) if columns is None else [columns] if isinstance(columns, str) else list(columns)
+    if unknown := [name for name in names if name not in types]:
+        raise InvalidInput(f"{view} has no feature {unknown[0]}; available: {', '.join(types)}")
+    if dtype is None:
+        dtype = np.float32 if all(_fits_float32(types[name]) for name in names) else np.float64
+    return np.concatenate([matrix(part.select(names), dtype, missing) for part in parts])
 
 
 def _fits_float32(kind: pa.DataType) -> bool:
