@@ -12,6 +12,7 @@ import numpy as np
 import pyarrow as pa
 
 from ..._arrow import type_of
+from ..._terminal import print_line
 from ...errors import InvalidInput
 from .._training.on_demand import _encode
 from .._training.request_columns import Units, in_log, request_columns
@@ -58,7 +59,7 @@ def sample(logged: LoggedRows, names: Sequence[str]) -> dict[str, Any]:
 
 def run_command(client: "Client", job: Mapping[str, Any]) -> int:
     options = Options.recent(job["start"], job["end"], job["model"])
-    print(json.dumps(sample(LoggedRows(client._link, job["view"], options), job["features"])))
+    print_line(json.dumps(sample(LoggedRows(client._link, job["view"], options), job["features"])))
     return 0
 
 
