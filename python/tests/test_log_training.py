@@ -264,12 +264,14 @@ def levels(report):
 
 
 def test_drift_covers_inputs_and_on_demand_features_and_is_not_caused_by_popular_keys(shop, client):
-    shop, chance = shop(inputs={"budget": "Float64", "tags": "Array<String>"}), np.random.default_rng(3)
+    shop = shop(inputs={"budget": "Float64", "tags": "Array<String>"})
+    # The samples have one random row per item. With one budget per item, they do not vary.
+    budgets = np.random.default_rng(3).uniform(0, 1000, PRODUCTS)
 
     def requests(count, scale=1, tag="new"):
         # Half of the rows are of one item.
         items = np.where(np.arange(count) % 2, 7, np.arange(count) // 2 % PRODUCTS)
-        return {"item": items, "budget": chance.uniform(0, 1000 * scale, count), "tags": [[tag]] * count}
+        return {"item": items, "budget": budgets[items] * scale, "tags": [[tag]] * count}
 
     def log(model, count, **options):
         rows = requests(count, **options)
