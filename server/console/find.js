@@ -57,12 +57,16 @@ export function findPage(parameters) {
       const finds = await ask(`search?${query({ ...terms(input.value), kind, limit: String(limit) })}`);
       if (mine !== searches) return;
       const isCut = finds.total > finds.found.length;
+      const focused = links().find((one) => one === document.activeElement);
       fill(total, isCut && `Top ${whole(finds.found.length)} of `, count(finds.total, "result"));
       fill(
         list,
         finds.total ? results(finds.found) : empty("No results", NO_RESULTS),
         isCut && limit < FOUND_MAX && button("Show more", () => more(limit)),
       );
+      // The arrow keys may have reached a result of an earlier search.
+      const same = focused && links().find((one) => one.href === focused.href);
+      same?.focus();
     } catch (error) {
       if (mine === searches)
         fill(

@@ -140,6 +140,10 @@ def test_a_feature_is_found_and_read_by_keyboard(page: Page) -> None:
     page.keyboard.type("units type:Int32")
     expect(page.get_by_role("listitem")).to_have_text([re.compile("units_28d.*Int32.* ago.*1 view")])
     page.keyboard.press("ArrowDown")
+    # A late response keeps the focus.
+    shown = page.locator("a:focus").element_handle()
+    page.get_by_role("searchbox").dispatch_event("input")
+    shown.wait_for_element_state("hidden")
     page.keyboard.press("Enter")
     expect(region(page, "Statistics")).to_contain_text("Rows3")
     expect(region(page, "Example read")).to_contain_text(re.compile(r"units_28d\d+present"))
