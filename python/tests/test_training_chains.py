@@ -67,7 +67,9 @@ def test_training_follows_each_link_at_the_time_of_its_label(client, view, monke
     assert training.to_arrow().drop_columns([*KEYS, "t"]).to_pydict() == view.get(KEYS).to_dict() == EXPECTED
     assert list(training.statistics().index) == list(EXPECTED)
     profile = json.loads(client._link.connection().training_profile(training.name))["features"]
-    assert {one["name"]: one["keys"] for one in profile} == {"brand": 5, "price": 5, "spent": 4, "recent": 4}
+    keys = {one["name"]: one["keys"] for one in profile}
+    # The on-demand feature's sample is random.
+    assert keys.pop("seen") and keys == {"brand": 5, "price": 5, "spent": 4, "recent": 4}
     assert client.training_set(training.name).to_arrow() == training.to_arrow()
 
     labels = {"buyer": 1, "article": 1, "t": [day(2), day(4), day(5)]}

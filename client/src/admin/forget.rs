@@ -64,8 +64,10 @@ pub struct ErasedGroup {
     pub rows: u64,
     /// The partitions that can have held the keys, and now have no rows of them.
     pub partitions: BTreeSet<PartitionId>,
-    /// The feature group's late horizon, for which tombstones hold the keys. It is 0 for a log, which has none.
+    /// The feature group's late horizon, for which tombstones hold the keys.
     pub late_horizon_us: i64,
+    /// Whether it is the log of a view, which has no tombstones.
+    pub is_log: bool,
     /// Why rows may remain.
     pub error: Option<WriteError>,
     /// The keys that had an event after the cutoff, each with the time of that event.
@@ -269,7 +271,7 @@ impl<T: Transport> Purge<'_, T> {
     async fn try_group(&self, name: &str, kind: Kind, erased: &mut ErasedGroup) -> Result<(), WriteError> {
         let (shared, opened, mut retry_until) = (&self.client.inner.shared, self.client.group(name).await?, None);
         let group = opened.definition();
-        erased.late_horizon_us = if group.is_log() { 0 } else { group.late_horizon_us };
+        (erased.late_horizon_us, erased.is_log) = (group.late_horizon_us, group.is_log());
         loop {
             // After a split or merge, the map has new partitions in place of those that failed.
             let map = self.client.map();

@@ -92,12 +92,10 @@ async fn of_each<'a, T: Transport, F: Future<Output = anyhow::Result<Items>>>(
 
 async fn tombstones(client: &Client<impl Transport>, forgotten: &Forgotten) -> anyhow::Result<Items> {
     let (now_us, groups) = (client.cluster_time_us().await, forgotten.plan.groups.iter().zip(&forgotten.groups));
-    let items = groups.filter(|(_, erased)| !erased.partitions.is_empty() && erased.late_horizon_us > 0).map(
-        |(name, erased)| {
-            let until = timestamp(now_us.saturating_add(erased.late_horizon_us));
-            Holder::Tombstones { group: name.clone(), until }.into()
-        },
-    );
+    let items = groups.filter(|(_, erased)| !erased.partitions.is_empty() && !erased.is_log).map(|(name, erased)| {
+        let until = timestamp(now_us.saturating_add(erased.late_horizon_us));
+        Holder::Tombstones { group: name.clone(), until }.into()
+    });
     Ok(items.collect())
 }
 
