@@ -23,6 +23,8 @@ use crate::workload::PROJECT;
 
 /// The rows that each side logs.
 const SHOWN: [usize; 3] = [0, 10, ROWS as usize];
+/// A caller waits for a flush after this many logged rows. Otherwise the callers outrun the logger, which drops rows.
+const FLUSH_ROWS: usize = 3_000;
 const ACKNOWLEDGE_EVERY: Duration = Duration::from_millis(100);
 
 /// Measures reads that log none, 10 and all of their rows.
@@ -129,6 +131,9 @@ impl Reads {
             let (request, scores) = (format!("{n:036}"), (0..ROWS as u32).map(f64::from));
             let entry = LogEntry::new(&request).model("ranker@3").prediction("prediction", scores);
             self.logger.log(&rows, &answer, &entry.shown(0..self.shown))?;
+            if n.is_multiple_of((FLUSH_ROWS / self.shown) as u64) {
+                self.logger.flush().await;
+            }
         }
         let is_right = answer.column("f0").and_then(|column| column.f32(0)) == Some(key_of(n, 0) as f32);
         Ok(if is_right { Outcome::Answered { checked: true } } else { Outcome::Wrong(format!("read {n}")) })
