@@ -62,8 +62,6 @@ event_id: purchase_id
 aggregates:
   - {name: spend_7d, function: sum, of: amount, window: 7d}
 ---
-{kind: source, project: shop, name: checkout, topic: purchases, format: json, group: shop/purchases@1}
----
 kind: feature_view
 project: shop
 name: rank

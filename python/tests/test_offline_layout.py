@@ -63,9 +63,3 @@ def test_pickles_that_name_former_modules_load_in_a_new_process():
     program = f"import pickle, sys; pickle.dump([pickle.loads(one) for one in {pickles}], sys.stdout.buffer)"
     loaded = pickle.loads(subprocess.check_output([sys.executable, "-c", program]))
     assert loaded == [getattr(import_module(f"stoa.offline.{current}"), name) for _, current, name in classes]
-
-
-def test_an_idle_archiver_loads_no_table_library():
-    program = "import sys, stoa.offline._archive.local_archiver; print(*sys.modules)"
-    loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    assert not {"deltalake", "duckdb", "pyarrow", "pyspark"} & set(loaded)

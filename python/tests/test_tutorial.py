@@ -1,39 +1,32 @@
 """Runs every block of docs/tutorial.md, and compares the output that the page shows.
 
-`sh` keeps running until the end. `console` has commands and some of their output lines, in which … matches anything.
-`text` is all that the preceding `python` prints. `yaml` quotes the definitions.
+`sh` is the first terminal, where a command runs until the next one. `console` has commands and some of their output
+lines, in which … matches anything. `text` is all that the preceding `python` prints. `yaml` quotes the definitions.
 """
 
-import io
 import os
 import re
 import shlex
 import shutil
 import subprocess
 import sys
-from contextlib import ExitStack, redirect_stdout
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+from dev_terminal import dev_terminal
 from ports import free_ports
-from support import eventually
 
 ROOT = Path(__file__).parents[2]
 EXAMPLE = ROOT / "examples/tutorial"
-BLOCKS = re.findall(r"```(\w*)\n(.*?)```", (ROOT / "docs/tutorial.md").read_text(), re.DOTALL)
+PAGE = (ROOT / "docs/tutorial.md").read_text()
 # Includes the first download of Kafka.
 COMMAND_SECONDS_MAX = 600
 
 
-def start(command, stack):
-    arguments = shlex.split(command)
-    log = Path(f"{arguments[1]}.log")
-    stack.callback(lambda: print(log.read_text()))
-    with log.open("w") as out:
-        stack.callback(stack.enter_context(subprocess.Popen(arguments, stdout=out, stderr=out)).kill)
-    if arguments[1] == "dev":
-        eventually(lambda: "In another terminal" in log.read_text())
+def blocks(text):
+    return re.findall(r"```(\w*)\n(.*?)```", text, re.DOTALL)
 
 
 def run(command, shown=()):
@@ -47,8 +40,9 @@ def run(command, shown=()):
 
 
 def test_the_tutorial_quotes_its_definitions():
-    quoted = [code for language, code in BLOCKS if language == "yaml"]
-    assert quoted and all(code in (EXAMPLE / "shop.yaml").read_text() for code in quoted)
+    quoted = [code for language, code in blocks(PAGE) if language == "yaml"]
+    definitions = "".join(file.read_text() for file in EXAMPLE.glob("*.yaml"))
+    assert quoted and all(code in definitions for code in quoted)
 
 
 @pytest.mark.full
@@ -65,19 +59,25 @@ def test_the_tutorial_prints_what_it_shows(here, monkeypatch):
     monkeypatch.setenv("STOA_KAFKA_CONTROLLER_PORT", controller_port)
     monkeypatch.setenv("STOA_KAFKA_DOWNLOADS", str(ROOT / "target/kafka"))
 
-    scope = {}
+    required, optional = PAGE.split("## 10. Optional")
+    assert "kafka.sh" not in required
     with ExitStack() as stack:
         stack.callback(run, "../../deploy/kafka.sh stop")
-        for language, code in BLOCKS:
-            if language == "sh":
-                start(code.replace(":9092", f":{port}").replace("stoa dev", f"stoa dev --http {http_port}"), stack)
-            elif language == "console":
-                for command, *shown in map(str.splitlines, re.split(r"(?m)^\$ ", code)[1:]):
-                    run(command, shown)
-            elif language == "python":
-                with redirect_stdout(io.StringIO()) as printed:
-                    exec(code, scope)
-            elif language == "text":
-                assert printed.getvalue() == code
-            else:
-                assert language == "yaml"
+        dev = None
+        for worker, part in [("missing", required), ("stoa-ingest", optional)]:
+            monkeypatch.setenv("STOA_INGEST_PROGRAM", worker)
+            for language, code in blocks(part):
+                if language == "sh":
+                    assert dev is None or dev.stop() == 0
+                    program, command, *options = shlex.split(code.replace(":9092", f":{port}"))
+                    assert command == "dev"
+                    dev = stack.enter_context(dev_terminal(program, *options, "--http", http_port))
+                elif language == "console":
+                    for command, *shown in map(str.splitlines, re.split(r"(?m)^\$ ", code)[1:]):
+                        run(command, shown)
+                elif language == "python":
+                    printed = subprocess.check_output([sys.executable, "-c", code], text=True)
+                elif language == "text":
+                    assert printed == code
+                else:
+                    assert language == "yaml"

@@ -15,6 +15,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from importlib.util import find_spec
 from pathlib import Path
+from typing import IO
 
 from ._buffer import close_all_buffers
 from ._client import Client
@@ -28,6 +29,7 @@ _LOG = "dev.log"
 _READY = "dev-ready.json"
 _ARCHIVER_LOG = "archive.log"
 _ARCHIVER_LOCK = "archive.lock"
+_OFFLINE_PACKAGES = ("deltalake", "duckdb")
 # This is longer than `stoa dev` waits for its nodes, so that its own error message reaches the user.
 _WAIT_S_MAX = 90.0
 _POLL_S = 0.02
@@ -37,30 +39,41 @@ _tied: dict[tuple[int, Path], subprocess.Popen[bytes]] = {}
 
 
 def local(
-    directory: str | os.PathLike[str] = DEV_DIRECTORY, *, keep: bool = False, fresh: bool = False
+    directory: str | os.PathLike[str] = DEV_DIRECTORY,
+    *,
+    keep: bool = False,
+    fresh: bool = False,
+    brokers: str | None = None,
 ) -> "LocalClient":
     """Connects to the cluster running in `directory`, or starts one. Its data persists there between runs.
 
     A cluster started by this call stops when this process exits for any reason, unless `keep` is set. `fresh` deletes
-    its existing data. With the `offline` extra, history is archived to a subdirectory while the cluster runs.
+    its existing data. With the `offline` extra, it runs as `stoa dev --all`, which archives history to a subdirectory.
+    With `brokers` (HOST:PORT, separated by commas), it also runs a Kafka worker.
     """
     cluster_dir = Path(directory).expanduser().resolve()
     cluster_dir.mkdir(parents=True, exist_ok=True)
     with _locked(cluster_dir, fcntl.LOCK_EX):
-        if (keep or fresh) and (own := _tied.pop((os.getpid(), cluster_dir), None)):
+        lacks_worker = brokers is not None and brokers != _read_ready_file(cluster_dir).get("brokers")
+        if (keep or fresh or lacks_worker) and (own := _tied.pop((os.getpid(), cluster_dir), None)):
             _terminate(own)
         if not _is_running(cluster_dir):
             _wait_for_archiver(cluster_dir)
             if fresh and (cluster_dir / HISTORY_DIRECTORY).exists():
                 shutil.rmtree(cluster_dir / HISTORY_DIRECTORY)
-            _start(cluster_dir, keep=keep, fresh=fresh)
+            _start(cluster_dir, keep=keep, fresh=fresh, brokers=brokers)
         elif fresh:
             raise InvalidInput(
                 f"the cluster in {cluster_dir} is running and may be in use; stop() it to use fresh=True"
             )
+        elif lacks_worker:
+            raise InvalidInput(
+                f"the cluster in {cluster_dir} is running without a Kafka worker for {brokers}; "
+                "stop() it to use these brokers"
+            )
         _wait((cluster_dir / "certs" / "client-admin.pem").exists, f"the cluster in {cluster_dir} has no certificates")
         client = LocalClient(cluster_dir)
-        _start_archiver(cluster_dir)
+        _attach_archiver(cluster_dir)
         return client
 
 
@@ -73,9 +86,7 @@ class LocalClient(Client):
             raise InvalidInput(f"the cluster in {directory} was not created by `stoa dev`; use stoa.connect()")
         super().__init__(settings)
         self.directory = directory
-        self.console: str | None = None
-        with suppress(FileNotFoundError):
-            self.console = json.loads((directory / _READY).read_bytes())["console"]
+        self.console: str | None = _read_ready_file(directory).get("console")
 
     def stop(self) -> None:
         """Stops the cluster, even if another process started it. Its data is kept."""
@@ -102,9 +113,13 @@ class LocalClient(Client):
         return f"<stoa.LocalClient of {self.directory}{state}>"
 
 
-def _start(cluster_dir: Path, *, keep: bool, fresh: bool) -> None:
+def _start(cluster_dir: Path, *, keep: bool, fresh: bool, brokers: str | None) -> None:
     tie = [] if keep else [sys.executable, "-IS", str(Path(__file__).with_name("_tied.py")), str(os.getpid())]
     command = [*tie, str(PROGRAM), "dev", f"--dir={cluster_dir}", *["--fresh"] * fresh]
+    if _has_offline_extra():
+        command.append("--all")
+    if brokers is not None:
+        command.append(f"--brokers={brokers}")
     log, ready = cluster_dir / _LOG, cluster_dir / _READY
     ready.unlink(missing_ok=True)
     started: Future[subprocess.Popen[bytes]] = Future()
@@ -129,10 +144,7 @@ def _run_cluster(command: list[str], log: Path, started: Future[subprocess.Popen
     """
     try:
         with log.open("wb") as out:
-            # It gets its own session, so that interrupting a notebook cell does not send it SIGINT.
-            process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True
-            )
+            process = _spawn(command, subprocess.DEVNULL, out)
     except Exception as error:
         started.set_exception(error)
     else:
@@ -140,34 +152,47 @@ def _run_cluster(command: list[str], log: Path, started: Future[subprocess.Popen
         process.wait()
 
 
-def _start_archiver(cluster_dir: Path) -> None:
-    """Starts an archiver unless one is running. It inherits the lock, and exits when the cluster does."""
-    if not (find_spec("deltalake") and find_spec("duckdb")):
+def _attach_archiver(cluster_dir: Path) -> None:
+    """Adds an archiver to a cluster that runs without `--all`. It inherits the lock, and exits with the cluster."""
+    if not _has_offline_extra():
         return
-    with (cluster_dir / _ARCHIVER_LOCK).open("ab") as lock:
+    with (cluster_dir / _ARCHIVER_LOCK).open("a+b") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             return
-        with (cluster_dir / _ARCHIVER_LOG).open("wb") as log:
-            process = subprocess.Popen(
-                [
-                    sys.executable,
-                    "-m",
-                    "stoa.offline._archive.local_archiver",
-                    cluster_dir,
-                    (cluster_dir / "lock").read_text(),
-                ],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                # The notebook's directory may hold modules with the names of libraries, and its path may be modified.
-                cwd="/",
-                env=os.environ | {"PYTHONPATH": os.pathsep.join(filter(os.path.isabs, sys.path[1:]))},
-                pass_fds=[lock.fileno()],
-                start_new_session=True,
-            )
+        with (cluster_dir / _ARCHIVER_LOG).open("ab") as log:
+            process = _spawn([str(PROGRAM), "dev", f"--dir={cluster_dir}", "--attach-archiver"], lock.fileno(), log)
     threading.Thread(target=process.wait, name="stoa archive", daemon=True).start()
+
+
+def _spawn(command: list[str], stdin: int, log: IO[bytes]) -> subprocess.Popen[bytes]:
+    # The archiver needs this interpreter's packages, even if a notebook has modified its path.
+    specs = map(find_spec, ("stoa", *_OFFLINE_PACKAGES))
+    roots = [str(Path(spec.origin).absolute().parents[1]) for spec in specs if spec and spec.origin]
+    path = os.pathsep.join([*filter(os.path.isabs, sys.path[1:]), *roots])
+    return subprocess.Popen(
+        command,
+        stdin=stdin,
+        stdout=log,
+        stderr=log,
+        # Python 3.10 ignores PYTHONSAFEPATH, and would import modules from the notebook's directory.
+        cwd="/" if sys.version_info < (3, 11) else None,
+        env=os.environ | {"STOA_PYTHON": sys.executable, "PYTHONPATH": path},
+        # Interrupting a notebook cell must not send it SIGINT.
+        start_new_session=True,
+    )
+
+
+def _has_offline_extra() -> bool:
+    return all(map(find_spec, _OFFLINE_PACKAGES))
+
+
+def _read_ready_file(cluster_dir: Path) -> dict[str, str | None]:
+    try:
+        return dict(json.loads((cluster_dir / _READY).read_bytes()))
+    except FileNotFoundError:
+        return {}
 
 
 def _wait_for_archiver(cluster_dir: Path) -> None:

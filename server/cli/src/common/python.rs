@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use rustix::io::FdFlags;
 use serde::Serialize;
 use stoa_runtime::cli::Connect;
@@ -71,6 +71,18 @@ pub fn check_installed(part: &str) -> anyhow::Result<()> {
             bail!("this command needs Python and its package stoa, but {python} cannot be started ({error}); {INSTALL}")
         }
     }
+}
+
+/// Fails unless the Python package is installed with its `offline` extra.
+pub fn check_offline_extra() -> anyhow::Result<()> {
+    check_installed("offline")?;
+    // With this variable, the package reports what is missing without a traceback.
+    let mut probe = interpreter();
+    probe.args(["-c", "import stoa.offline"]).env("STOA_OFFLINE_JOB", "{}").stdin(Stdio::null());
+    let probe = probe.output().with_context(|| format!("starting {}", python().display()))?;
+    let message = String::from_utf8_lossy(&probe.stderr);
+    ensure!(probe.status.success(), "{}", message.trim().trim_start_matches("stoa: "));
+    Ok(())
 }
 
 /// A job that is too large for the environment is passed in a file without a name, which the process inherits.

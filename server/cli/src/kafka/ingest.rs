@@ -1,16 +1,18 @@
 //! The commands that talk to Kafka. They run the separate binary `stoa-ingest`, so that nodes do not link librdkafka.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
-use anyhow::{Context, bail};
+use anyhow::{anyhow, ensure};
 use clap::Args;
 use serde_json::json;
 use stoa_runtime::cli::Connect;
 
 const PROGRAM: &str = "stoa-ingest";
+const SCHEMA_REGISTRY_VARIABLE: &str = "STOA_SCHEMA_REGISTRY";
+const KAFKA_CONFIG_VARIABLE: &str = "STOA_KAFKA_CONFIG";
 
 #[derive(Debug, Args)]
 pub struct IngestCommand {
@@ -79,10 +81,10 @@ pub(crate) struct KafkaOptions {
     #[arg(long, env = "STOA_KAFKA_BROKERS", value_name = "HOST:PORT")]
     brokers: Option<String>,
     /// A Confluent-compatible schema registry. [default: schema.registry.url in --kafka-config]
-    #[arg(long, env = "STOA_SCHEMA_REGISTRY", hide_env_values = true, value_name = "URL")]
+    #[arg(long, env = SCHEMA_REGISTRY_VARIABLE, hide_env_values = true, value_name = "URL")]
     schema_registry: Option<String>,
     /// A file of Kafka client properties, such as TLS and SASL settings.
-    #[arg(long, env = "STOA_KAFKA_CONFIG", value_name = "FILE")]
+    #[arg(long, env = KAFKA_CONFIG_VARIABLE, value_name = "FILE")]
     kafka_config: Option<PathBuf>,
     /// A Kafka client property that overrides the file; may be repeated.
     #[arg(short = 'X', long = "kafka-property", value_name = "KEY=VALUE")]
@@ -118,18 +120,51 @@ impl KafkaOptions {
 
     /// Replaces this process.
     fn execute(self, command: serde_json::Value) -> anyhow::Result<u8> {
-        let (job, program) = (self.job(command)?, find_program());
-        let error = Command::new(&program).envs(allocator_settings()).env("STOA_INGEST_JOB", job.to_string()).exec();
-        if error.kind() == ErrorKind::NotFound {
-            bail!(
-                "this command needs the program {}, which is not installed. To install it, run this in a checkout of \
-                 Stoa:\n  cargo install --locked --path connectors/kafka\n\
-                 or, without a checkout: cargo install --locked --git URL stoa-ingest",
-                program.display()
-            );
-        }
-        Err(error).with_context(|| format!("starting {}", program.display()))
+        Err(start_error(self.process(command)?.exec()))
     }
+
+    fn process(&self, command: serde_json::Value) -> anyhow::Result<Command> {
+        let mut process = Command::new(find_program());
+        process.envs(allocator_settings()).env("STOA_INGEST_JOB", self.job(command)?.to_string());
+        Ok(process)
+    }
+}
+
+/// The process of `stoa ingest --brokers BROKERS --name NAME`. The other Kafka options come from the environment.
+pub(crate) fn worker(connect: Connect, brokers: &str, name: &str) -> anyhow::Result<Command> {
+    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+    let options = KafkaOptions {
+        brokers: Some(brokers.to_owned()),
+        schema_registry: variable(SCHEMA_REGISTRY_VARIABLE).map(|url| url.to_string_lossy().into_owned()),
+        kafka_config: variable(KAFKA_CONFIG_VARIABLE).map(PathBuf::from),
+        properties: Vec::new(),
+        connect,
+    };
+    let mut process = options.process(json!({"kind": "run", "sources": [], "name": name}))?;
+    process.stdin(Stdio::null());
+    Ok(process)
+}
+
+/// Fails unless the worker's binary can be started.
+pub(crate) fn check_installed() -> anyhow::Result<()> {
+    let program = find_program();
+    let probe = Command::new(&program).arg("--version").stdin(Stdio::null()).output().map_err(start_error)?;
+    let message = String::from_utf8_lossy(&probe.stderr);
+    ensure!(probe.status.success(), "{} --version failed ({}): {}", program.display(), probe.status, message.trim());
+    Ok(())
+}
+
+fn start_error(error: io::Error) -> anyhow::Error {
+    let program = find_program();
+    if error.kind() != ErrorKind::NotFound {
+        return anyhow::Error::new(error).context(format!("starting {}", program.display()));
+    }
+    anyhow!(
+        "this command needs the program {}, which is not installed. To install it, run this in a checkout of \
+         Stoa:\n  cargo install --locked --path connectors/kafka\n\
+         or, without a checkout: cargo install --locked --git URL stoa-ingest",
+        program.display()
+    )
 }
 
 /// `STOA_INGEST_PROGRAM`, the binary beside this one, or the one on the `PATH`.

@@ -12,8 +12,8 @@ use crate::common::python::{check_installed, execute, job};
 
 #[derive(Debug, Subcommand)]
 pub enum HistoryCommand {
-    /// Show the location, archiver, rows and open gaps of histories. Exit with status 1 if one has no archiver, a
-    /// problem or open gaps.
+    /// Show the location, archiver, stored rows and open gaps of histories. Stored rows include deletes and repeated
+    /// writes, so reads can return fewer. Exit with status 1 if one has no archiver, a problem or open gaps.
     Status(status::StatusCommand),
     /// Write the rows of a period to a Parquet file, for example to use them as labels.
     Read(ReadCommand),

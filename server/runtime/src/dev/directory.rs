@@ -8,6 +8,7 @@
 //! | `example/` | Example definitions and rows |
 //! | `made-by-stoa-dev` | A marker that allows `--fresh` to clear the directory. Written last. |
 //! | `lock` | Locked by the process that runs the cluster |
+//! | `stoa-history/`, `archive.*`, `ingest.log` | The files of the archiver and the Kafka worker, if they run |
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -45,10 +46,15 @@ pub struct Place {
 }
 
 impl Place {
+    /// Whether `stoa dev` has created a cluster in `dir`, even one that cannot be opened.
+    pub fn exists(dir: &Path) -> bool {
+        // Without the marker, creation was interrupted or the files are not ours.
+        dir.join(MARKER_FILE).is_file()
+    }
+
     /// The cluster in `dir`, if there is one.
     pub fn open(dir: &Path) -> anyhow::Result<Option<Self>> {
-        // Without the marker, creation was interrupted or the files are not ours.
-        if !dir.join(MARKER_FILE).is_file() {
+        if !Self::exists(dir) {
             return Ok(None);
         }
         let nodes = (1..=ZONES.len()).map(|node| Config::load(config_file(dir, node))).collect::<Result<_, _>>();
@@ -95,7 +101,7 @@ impl Place {
 
     /// Removes the cluster that `stoa dev` created in `dir`, and leaves other files alone.
     pub fn clear(dir: &Path) -> anyhow::Result<()> {
-        if !dir.join(MARKER_FILE).is_file() {
+        if !Self::exists(dir) {
             return Ok(());
         }
         let nodes = 1..=ZONES.len();

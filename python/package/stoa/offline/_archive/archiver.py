@@ -183,7 +183,8 @@ def run_command(client: Client, job: Mapping[str, Any]) -> int:
     start_logging()
     given = {name: job[name] for name in Options.__annotations__ if job.get(name) is not None}
     archiver = Archiver(client._link, Options(**given))
-    archiver.check()
+    if job.get("check", True):
+        archiver.check()
     statuses = client._link.connection().histories()
     if not statuses:
         log.info("no feature group has history yet; add `history: true` to a definition")
