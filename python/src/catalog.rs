@@ -77,13 +77,18 @@ impl Catalog {
     fn fit_source(&self, py: Python<'_>, name: &str) -> PyResult<String> {
         let Connection { client, engine } = self.0.get();
         let opened = engine.wait(py, Box::pin(client.view_definition(name)))?.map_err(of_read)?;
-        let id = [DefinitionId::Of(Subject::View(FullName::parse("a view", name).map_err(invalid)?))];
-        let found = engine.wait(py, Box::pin(client.definitions(&id)))?.map_err(of_admin)?;
+        let subject = Subject::View(FullName::parse("a view", name).map_err(invalid)?);
+        let ids = [DefinitionId::Of(subject.clone()), DefinitionId::About(subject)];
+        let found = engine.wait(py, Box::pin(client.definitions(&ids)))?.map_err(of_admin)?;
         let view = client.view_from(&opened).map_err(of_read)?;
         let definition =
             found.iter().find_map(Definition::view).ok_or_else(|| invalid(format!("{name} was dropped")))?;
         let personal = opened.fields.value(PERSONAL).map_err(invalid)?;
-        Ok(fit_source(definition, view.plan_with_hidden(), view.on_demand(), personal).map_err(invalid)?.to_string())
+        let mut source =
+            fit_source(definition, view.plan_with_hidden(), view.on_demand(), personal).map_err(invalid)?;
+        let owner = found.iter().find_map(|of| if let Definition::About(of) = of { Some(&of.owner) } else { None });
+        source["owner"] = owner.cloned().into();
+        Ok(source.to_string())
     }
 
     #[pyo3(signature = (kind, name, to = None, if_unused = false))]

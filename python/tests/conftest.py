@@ -4,6 +4,7 @@ import itertools
 import warnings
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import replace
 from tempfile import TemporaryDirectory
 from typing import Any
 
@@ -69,3 +70,28 @@ def joiner(request):
     from training_support import Joiner
 
     return Joiner(request.getfixturevalue("spark") if request.param == "spark" else None)
+
+
+@pytest.fixture
+def new_shop(client):
+    """Creates a `log_support.Shop`. Its views and histories are removed after the test."""
+    from log_support import Shop
+
+    shops = []
+
+    def new_shop(**options):
+        shops.append(Shop(client, **options))
+        return shops[-1]
+
+    yield new_shop
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        for shop in shops:
+            client.apply(stoa.Project(shop.project), replace(shop.group, history=None), delete=True)
+
+
+@pytest.fixture(scope="session")
+def java(tmp_path_factory):
+    from java_support import compile_programs
+
+    return compile_programs(tmp_path_factory.mktemp("java"))

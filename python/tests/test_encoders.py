@@ -2,7 +2,6 @@
 
 import json
 import re
-import shutil
 import subprocess
 import warnings
 from dataclasses import replace
@@ -21,6 +20,7 @@ from sklearn.linear_model import Ridge
 from sklearn.pipeline import make_pipeline
 
 import stoa
+from java_support import url_of
 from stoa.encoders import Buckets, Hash, Impute, MinMaxScale, OneHot, Ordinal, RobustScale, StandardScale
 from support import command
 
@@ -242,17 +242,9 @@ def test_rust_python_http_and_training_sets_give_the_same_matrix(client, encoded
 
 
 @pytest.mark.full
-@pytest.mark.skipif(not (shutil.which("mvn") and shutil.which("javac")), reason="needs Maven and a JDK")
-def test_java_gives_the_same_matrix(client, encoded, matrix, here):
-    shutil.copy(ROOT / "java/pom.xml", here)
-    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath"
-    subprocess.run(["mvn", "--batch-mode", "-q", goal, "-Dmdep.outputFile=classpath"], check=True)
-    path = f"classes:{Path('classpath').read_text()}"
-    sources = [*ROOT.glob("java/src/main/java/**/*.java"), ROOT / "java/src/test/java/stoa/client/MatrixReader.java"]
-    subprocess.run(["javac", "-encoding", "UTF-8", "-cp", path, "-d", "classes", *sources], check=True)
-    java = ["java", "--add-opens=java.base/java.nio=ALL-UNNAMED", "-cp", path, "stoa.client.MatrixReader"]
-    url = f"http://{httpx.URL(client.console).netloc.decode()}"
-    printed = subprocess.check_output([*java, url, encoded.name, str(KEYS), str(BUDGET)])
+def test_java_gives_the_same_matrix(client, encoded, matrix, java):
+    arguments = url_of(client), encoded.name, str(KEYS), str(BUDGET)
+    printed = subprocess.check_output([*java, "stoa.client.MatrixReader", *arguments])
     np.testing.assert_array_equal(np.array(json.loads(printed), np.float32).reshape(matrix.shape), matrix)
 
 

@@ -32,7 +32,7 @@ KEY, VALUE = "erased-person-7f3a", "erased-value-91c2"
 def start(directory):
     """A cluster without an archiver."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(_local, "_start_archiver", lambda _: None)
+        patch.setattr(_local, "_has_offline_extra", lambda: False)
         return stoa.local(directory)
 
 

@@ -38,7 +38,7 @@ class Cluster:
 
     def start(self):
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(_local, "_start_archiver", lambda _: None)
+            patch.setattr(_local, "_has_offline_extra", lambda: False)
             self.client = stoa.local(self.directory)
         self.native = self.client._link.connection()
 

@@ -99,6 +99,37 @@ def test_the_project_of_a_personal_feature_decides_who_reads_its_columns(cluster
     assert allowed(cluster) == {"age", "is_adult", "city"}
 
 
+@pytest.mark.parametrize("source", ["granted", "revoked", "own"])
+def test_a_new_mark_closes_a_log_whose_view_was_dropped(cluster, source):
+    name = f"late_{source}"
+    late = Logged(cluster, name)
+    features = [Feature("height", "Int32")]
+    group = replace(late.group, name="bodies", project=name if source == "own" else late.crm, features=features)
+    grants = [] if source == "own" else [stoa.Grant(group=group, features=["height"], to=name)]
+    computed = [OnDemandFeature("inches", "height / 2.54")]
+    view = replace(late.view, name="fit", features=[group["height"].hidden()], on_demand=computed)
+    cluster.apply(group, grants, view)
+    late.make_public()
+    cluster.drop("view", view.full_name)
+    if source == "revoked":
+        cluster.drop("grant", group.full_name, to=name)
+
+    def is_allowed(client):
+        try:
+            return readable(client, f"{name}/fit_log@1", columns=["inches"]) == []
+        except stoa.Forbidden as error:
+            assert "its view was dropped" in str(error)
+            return False
+
+    with late.connect(key_of(cluster, name, "plain", "reader")) as reader:
+        assert is_allowed(reader)
+        cluster.apply(replace(group, features=[Feature("height", "Int32", personal=True)]))
+        eventually(lambda: not is_allowed(reader))
+    with late.connect(key_of(cluster, name, "own", "reader")) as listed:
+        assert is_allowed(listed) == (source == "own")
+    assert is_allowed(cluster)
+
+
 def test_erasing_needs_the_owner_role_in_the_project_of_a_log(cluster):
     bank = Logged(cluster, "bank")
     key, body = key_of(cluster, "bank_crm", "a", "owner"), {"entity": "bank", "keys": {"bank_id": 1}, "dry_run": True}

@@ -180,6 +180,9 @@ def test_personal_values_behind_a_hidden_link_make_the_erasure_incomplete(cluste
     logged(cluster, log, one={"flat_id": 1, "age": 50})
     table = location(cluster, log)
     cluster.forget("landlord", landlord_id=1)
+    # Without the view, the mark below would not reach the log.
+    with pytest.raises(stoa.Conflict, match="lacks the key owner of age"):
+        cluster.drop("view", view.full_name)
 
     cluster.apply(replace(view, logging=False))
     with pytest.warns(UserWarning, match="`personal` has no effect") as caught:
@@ -192,6 +195,7 @@ def test_personal_values_behind_a_hidden_link_make_the_erasure_incomplete(cluste
     cluster.forget("flat", flat_id=2)
     location(cluster, log)
     cluster.drop("group", log)
+    cluster.drop("view", view.full_name)
     id = submit(cluster, landlord, keys={"landlord_id": 1})
     command(cluster, "forget", "--untrack-history", table)
     shutil.rmtree(table)
@@ -273,6 +277,24 @@ def test_a_restored_cluster_continues_the_log_and_erases_its_earlier_rows(here, 
     archive(second, here / "history")
     assert stored(here / "history/p/rank_log_v1") == ["after", "new", "two"]
     assert readable(second, log, wait=False) == ["after", "new", "two"]
+
+
+@pytest.mark.full
+def test_the_restore_of_a_project_brings_the_erasures_that_cover_only_its_log(here, request):
+    first, member = start(here / "first"), Entity("member", keys={"member_id": "Int64"})
+    request.addfinalizer(first.stop)
+    first.apply(member)
+    _, log = item_view(first, "p", logging=Logging(entities=[member]))
+    submit(first, member, keys={"member_id": 1})
+    command(first, "backup", "backups", "--project", "p")
+    first.stop()
+
+    second = start(here / "second")
+    request.addfinalizer(second.stop)
+    command(second, "restore", "backups", "--project", "p", "--yes")
+    logged(second, log, replayed={"member_id": 1}, other={"member_id": 2})
+    archive(second, here / "history")
+    assert stored(here / "history/p/rank_log_v1") == ["other"]
 
 
 @pytest.mark.parametrize(("excluded", "kept"), [([], ["neither"]), (["pet"], ["neither", "pet"])])

@@ -1,6 +1,5 @@
 """Training sets, skew and drift from the log of a view."""
 
-import itertools
 import json
 import random
 import re
@@ -9,7 +8,7 @@ import subprocess
 import time
 import warnings
 from dataclasses import replace
-from datetime import datetime, timedelta, timezone
+from datetime import timedelta
 from pathlib import Path
 
 import numpy as np
@@ -19,75 +18,18 @@ import pytest
 from sklearn.linear_model import LogisticRegression
 
 import stoa
-from stoa.encoders import OneHot, StandardScale
+from log_support import PRODUCTS, ago
+from stoa.encoders import Impute, OneHot, StandardScale
 from stoa.offline._logs import skew
 from stoa.offline._training import named, statistics
 from support import command
 from training_support import to_spark
 
 ROOT = Path(__file__).parents[2]
-PRODUCTS = 300
-_numbers = itertools.count()
 
 
-def ago(**duration):
-    return datetime.now(timezone.utc) - timedelta(**duration)
-
-
-class Shop:
-    """Products whose price is their number, and a logged view with an input."""
-
-    def __init__(self, client, **view):
-        self.client, self.project = client, f"trained{next(_numbers)}"
-        features = [stoa.Feature("price", "Float32"), stoa.Feature("stock", "Int8")]
-        self.group = stoa.FeatureGroup("items", project=self.project, entity="sold", features=features, history=True)
-        fields = {
-            "inputs": {"budget": "Float64"},
-            "on_demand": [stoa.OnDemandFeature("left", "budget - price")],
-            "logging": stoa.Logging(entities=["shopper"]),
-        }
-        self.definition = stoa.FeatureView(
-            "rank", project=self.project, entities=["sold"], features=[self.group], **fields | view
-        )
-        entities = [stoa.Entity("sold", keys={"item": "Int64"}), stoa.Entity("shopper", keys={"shopper": "String"})]
-        client.apply(stoa.Project(self.project), entities, self.group, self.definition)
-        self.items = client.group(self.group)
-        self.items.history.flush()
-        self.items.write({"item": range(PRODUCTS), "price": range(PRODUCTS), "stock": [1, 2, 3] * (PRODUCTS // 3)})
-        self.view = client.view(self.definition)
-
-    def serve(self, requests, model="m1", **options):
-        """Logs requests of (ID, items, inputs), and returns their answers."""
-        answers = []
-        with self.view.logger() as logger:
-            for request, items, inputs in requests:
-                answers.append(self.view.get({"item": items}, inputs=inputs, max_age=0, **options))
-                logger.log(answers[-1], request, [0.5] * len(items), model=model, keys={"shopper": f"of-{request}"})
-            assert not logger.flush().dropped
-        return answers
-
-    def forge(self, **columns):
-        """Adds rows to the log that no read has returned."""
-        self.client.group(f"{self.project}/rank_log@1").write(pd.DataFrame({"log_position": 0} | columns))
-
-
-@pytest.fixture
-def shop(client):
-    shops = []
-
-    def shop(**options):
-        shops.append(Shop(client, **options))
-        return shops[-1]
-
-    yield shop
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")
-        for one in shops:
-            client.apply(stoa.Project(one.project), replace(one.group, history=None), delete=True)
-
-
-def test_logged_rows_have_their_types_and_statuses_also_after_the_view_is_dropped(shop, client):
-    shop = shop()
+def test_logged_rows_have_their_types_and_statuses_also_after_the_view_is_dropped(new_shop, client):
+    shop = new_shop()
     shop.items.write({"item": [2], "stock": [None]})
     shop.serve([("a", [1, 2, -1], {"budget": 5.0})])
     shop.serve([("b", [3], {"budget": 5.0})], model="m2")
@@ -117,8 +59,8 @@ def test_logged_rows_have_their_types_and_statuses_also_after_the_view_is_droppe
 
 
 @pytest.mark.parametrize("keys", [["item", "shopper"], pytest.param([], marks=pytest.mark.full), ["log_position"]])
-def test_each_row_takes_its_first_outcome_in_the_window(shop, keys):
-    shop, chance, now = shop(), random.Random(7), ago()
+def test_each_row_takes_its_first_outcome_in_the_window(new_shop, keys):
+    shop, chance, now = new_shop(), random.Random(7), ago()
 
     def row():
         # No window closes while the test runs.
@@ -147,8 +89,8 @@ def test_each_row_takes_its_first_outcome_in_the_window(shop, keys):
     assert (report.open, report.with_outcome) == (len(logged) - len(closed), sum(paid(one) != -1 for one in closed))
 
 
-def test_outcomes_come_from_files_and_history_and_mistakes_are_named(shop, client, tmp_path):
-    shop = shop()
+def test_outcomes_come_from_files_and_history_and_mistakes_are_named(new_shop, client, tmp_path):
+    shop = new_shop()
     shop.serve([("007", [1, 2], {"budget": 5.0})])
     log, at = shop.view.log, ago().isoformat()
     (tmp_path / "o.csv").write_text(
@@ -188,8 +130,8 @@ def test_outcomes_come_from_files_and_history_and_mistakes_are_named(shop, clien
         assert log.training_set([], "at").to_arrow()["at"].null_count == 2
 
 
-def test_a_named_set_keeps_its_rows_fits_encoders_and_labels_another_version(shop, client, monkeypatch):
-    shop = shop()
+def test_a_named_set_keeps_its_rows_fits_encoders_and_labels_another_version(new_shop, client, monkeypatch):
+    shop = new_shop()
     answers = shop.serve([(f"r{at}", [at, at + 1], {"budget": 10.0 * at}) for at in range(3)])
     outcomes = {"request_id": ["r1"], "item": [2], "at": [ago()], "bought": [True]}
     training = shop.view.log.training_set(outcomes, "at", defaults={"bought": False}, name="served")
@@ -198,7 +140,9 @@ def test_a_named_set_keeps_its_rows_fits_encoders_and_labels_another_version(sho
 
     shop.items.write({"item": [1], "price": [99]})
     shop.serve([("later", [1], {"budget": 0.0})])
-    assert client.training_set(training.name).to_arrow() == training.to_arrow()
+    reloaded = client.training_set(training.name)
+    assert (reloaded.to_arrow(), reloaded.outcomes) == (training.to_arrow(), training.outcomes)
+    assert (reloaded.outcomes.rows, reloaded.outcomes.with_outcome) == (6, 1)
     with pytest.raises(stoa.Conflict, match="other labels"):
         shop.view.log.training_set(outcomes, "at", defaults={"bought": False}, name="served")
 
@@ -213,9 +157,40 @@ def test_a_named_set_keeps_its_rows_fits_encoders_and_labels_another_version(sho
         client.training_set(training.name)
 
 
-def test_skew_has_its_causes_and_served_rows_have_none(shop, client, monkeypatch):
+@pytest.mark.parametrize("source", ["log", "history"])
+def test_a_fit_leaves_out_the_rows_that_were_erased_since_the_set_was_saved(new_shop, client, source):
+    shop, erased = new_shop(), 9000 + len(source)
+    shop.items.write({"item": [erased, 3], "price": [100, None], "stock": [9, 1]})
+    items = [1, 3, erased, 5]
+    if source == "log":
+        shop.serve([(f"r{item}", [item], {"budget": item}) for item in items])
+        shop.view.log.training_set({"request_id": ["r1"], "at": [ago()]}, "at", name="saved")
+    else:
+        shop.view.training_set({"item": items, "budget": items, "at": [ago()] * 4}, "at", name="saved")
+    client.forget("sold", item=erased)
+    with pytest.warns(UserWarning, match="keys were erased"):
+        training = client.training_set(f"{shop.project}/saved")
+
+    encoders = [OneHot("stock"), StandardScale(Impute("price", value=0)), Impute("budget", "mean")]
+    fitted = shop.view.fit(training, encoders)
+    assert (fitted.fitted_on.rows, fitted.tables) == (3, {"stock_columns": [1, 2, 3]})
+    assert "(coalesce(price, 0.0) - 2.0)" in fitted.on_demand[-2].expression
+    assert "coalesce(budget, 3.0)" in fitted.on_demand[-1].expression
+
+
+def test_a_fitted_version_keeps_the_owner_and_a_second_fit_is_told_to_choose_another(new_shop, client):
+    shop = new_shop(owner="ranking")
+    training = shop.view.training_set({"item": [1, 2], "budget": [1, 2], "at": [ago()] * 2}, "at", name="small")
+    client.apply(shop.view.fit(training, [OneHot("stock")]))
+    assert json.loads(command(client, "describe", f"{shop.project}/rank@2", "--json"))["owner"] == "ranking"
+    with pytest.raises(stoa.Conflict, match="to fit.. as version="):
+        client.apply(shop.view.fit(training, [StandardScale("price")]))
+    client.apply(shop.view.fit(training, [StandardScale("price")], version=3))
+
+
+def test_skew_has_its_causes_and_served_rows_have_none(new_shop, client, monkeypatch):
     on_demand = [stoa.OnDemandFeature("left", "budget - price"), stoa.OnDemandFeature("clock", "now()")]
-    shop = shop(on_demand=on_demand)
+    shop = new_shop(on_demand=on_demand)
     with pytest.raises(stoa.NotFound, match="no logged row"):
         shop.view.log.compare()
     shop.serve([("a", [1, 2, -1], {"budget": 5.0})], now=ago(days=3))
@@ -263,8 +238,8 @@ def levels(report):
     return {one["name"]: one["drift"] and one["drift"]["level"] for one in report["features"]}
 
 
-def test_drift_covers_inputs_and_on_demand_features_and_is_not_caused_by_popular_keys(shop, client):
-    shop = shop(inputs={"budget": "Float64", "tags": "Array<String>"})
+def test_drift_covers_inputs_and_on_demand_features_and_is_not_caused_by_popular_keys(new_shop, client):
+    shop = new_shop(inputs={"budget": "Float64", "tags": "Array<String>"})
     # The samples have one random row per item. With one budget per item, they do not vary.
     budgets = np.random.default_rng(3).uniform(0, 1000, PRODUCTS)
 
@@ -296,8 +271,8 @@ def test_drift_covers_inputs_and_on_demand_features_and_is_not_caused_by_popular
 
 
 @pytest.mark.full
-def test_links_aggregates_hidden_features_and_all_types_are_compared(shop, client):
-    shop = shop()
+def test_links_aggregates_hidden_features_and_all_types_are_compared(new_shop, client):
+    shop = new_shop()
     kinds = {"text": "String", "doc": "Json", "raw": "Binary", "day": "Date", "cost": "Decimal128(2)", "flag": "Bool"}
     kinds |= {"vector": "FixedArray<Float32, 2>", "codes": "Array<Int32>", "item_no": "Int64", "weight": "Float64"}
     features = [stoa.Feature(*one) for one in kinds.items()]
@@ -339,8 +314,8 @@ def test_links_aggregates_hidden_features_and_all_types_are_compared(shop, clien
     assert report["notes"] == ["Features with a hidden key are left out: price, stock."]
 
 
-def test_the_profile_of_a_log_keeps_no_input_of_one_request_or_added_key(shop, monkeypatch):
-    shop, profiles = shop(inputs={"address": "String"}, on_demand=[stoa.OnDemandFeature("left", "price")]), []
+def test_the_profile_of_a_log_keeps_no_input_of_one_request_or_added_key(new_shop, monkeypatch):
+    shop, profiles = new_shop(inputs={"address": "String"}, on_demand=[stoa.OnDemandFeature("left", "price")]), []
     profile = statistics.profile
     monkeypatch.setattr(statistics, "profile", lambda *given: profiles.append(profile(*given)) or profiles[-1])
     requests = [*map(str, range(40)), *["one"] * 20]
@@ -353,9 +328,9 @@ def test_the_profile_of_a_log_keeps_no_input_of_one_request_or_added_key(shop, m
 
 
 @pytest.mark.parametrize("engine", ["duckdb", pytest.param("spark", marks=pytest.mark.full)])
-def test_a_profile_keeps_no_input_or_derived_value_of_one_person(shop, monkeypatch, request, engine):
+def test_a_profile_keeps_no_input_or_derived_value_of_one_person(new_shop, monkeypatch, request, engine):
     on_demand = [stoa.OnDemandFeature("left", "price + 0.125")]
-    shop, profiles = shop(inputs={"address": "String"}, on_demand=on_demand), []
+    shop, profiles = new_shop(inputs={"address": "String"}, on_demand=on_demand), []
     profile = statistics.profile
     monkeypatch.setattr(statistics, "profile", lambda *given: profiles.append(profile(*given)) or profiles[-1])
     items = [*range(100), *[77] * 100]
@@ -367,8 +342,8 @@ def test_a_profile_keeps_no_input_or_derived_value_of_one_person(shop, monkeypat
 
 
 @pytest.mark.full
-def test_the_guide(shop, client):
-    shop = shop()
+def test_the_guide(new_shop, client):
+    shop = new_shop()
     client.apply(replace(shop.definition, version=2, on_demand=[stoa.OnDemandFeature("half", "price / 2")]))
     shop.serve([(f"r{at}", [at, at + 100], {"budget": 50.0}) for at in range(40)], model="ranker@3")
     orders = pd.DataFrame({"request_id": [f"r{at}" for at in range(40)], "item": range(40), "quantity": 2})

@@ -1,6 +1,5 @@
 """A view's log has what its callers were served, and logging never waits for the cluster."""
 
-import itertools
 import logging
 import multiprocessing
 import re
@@ -19,53 +18,14 @@ import stoa
 from support import command, eventually, frozen
 
 ROOT = Path(__file__).parents[2]
-_numbers = itertools.count()
-
-
-class Shop:
-    """Products 1 and 2 in a project of their own, and a view with an input."""
-
-    def __init__(self, client, **options):
-        self.client, self.project = client, f"logged{next(_numbers)}"
-        features = [stoa.Feature("price", "Float32"), stoa.Feature("title", "String"), stoa.Feature("stock", "Int8")]
-        self.group = stoa.FeatureGroup("items", project=self.project, entity="log_item", features=features)
-        self.definition = stoa.FeatureView(
-            "rank",
-            project=self.project,
-            entities=["log_item"],
-            features=[self.group],
-            inputs={"budget": "Float64"},
-            on_demand=[stoa.OnDemandFeature("is_cheap", "price < budget"), stoa.OnDemandFeature("at", "now()")],
-            logging=stoa.Logging(**options) if options else True,
-        )
-        entities = [stoa.Entity(f"log_{name}", keys={f"{name}_no": "Int64"}) for name in ("item", "buyer")]
-        client.apply(stoa.Project(self.project), entities, self.group, self.definition)
-        client.group(self.group).write(
-            {"item_no": [1, 2], "price": [1.5, 9.0], "title": ["tea", None], "stock": [3, 4]}
-        )
-        self.view, self.log = client.view(self.definition), f"{self.project}/rank_log@1"
-
-    def get(self, items=(1, 2, 3), **options):
-        return self.view.get({"item_no": list(items)}, inputs={"budget": 5.0}, max_age=0, **options)
-
-    def rows(self, *columns):
-        table = self.client.group(self.log).history.read(progress=False).to_arrow()
-        return list(zip(*(table[name].to_pylist() for name in columns), strict=True))
 
 
 @pytest.fixture
-def shop(client):
-    shops = []
-
-    def shop(**options):
-        shops.append(Shop(client, **options))
-        return shops[-1]
-
-    yield shop
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")
-        for one in shops:
-            client.apply(stoa.Project(one.project), one.group, delete=True)
+def shop(new_shop):
+    """Items 1 and 2, and a view that logs with the given options."""
+    items = {"item": [1, 2], "price": [1.5, 9.0], "title": ["tea", None], "stock": [3, 4]}
+    on_demand = [stoa.OnDemandFeature("is_cheap", "price < budget"), stoa.OnDemandFeature("at", "now()")]
+    return lambda **options: new_shop(items=items, history=None, on_demand=on_demand, logging=stoa.Logging(**options))
 
 
 def test_the_log_has_the_shown_rows_with_their_keys_inputs_values_statuses_and_predictions(shop):
@@ -80,7 +40,7 @@ def test_the_log_has_the_shown_rows_with_their_keys_inputs_values_statuses_and_p
         )
     assert logger.counts == stoa.LogCounts(4, 0, 0, None)
 
-    assert shop.rows("log_position", "item_no", "price", "title", "stock", "is_cheap", "score", "log_statuses") == [
+    assert shop.rows("log_position", "item", "price", "title", "stock", "is_cheap", "score", "log_statuses") == [
         (0, 3, None, None, None, None, 0.125, "---nnn"),
         (1, 2, 9.0, None, 4, False, 0.25, None),
         (2, 1, 1.5, "tea", 3, True, 0.5, None),
@@ -94,7 +54,7 @@ def test_the_log_has_the_shown_rows_with_their_keys_inputs_values_statuses_and_p
 def test_mistakes_raise_even_outside_the_sample_and_log_nothing(shop, doubles):
     shop = shop(sample=0, entities=["log_buyer"])
     answer, buyer = shop.get(), {"keys": {"buyer_no": None}}
-    indexed = shop.view.get(pd.DataFrame({"item_no": [1, 2]}, index=[1, 0]), inputs={"budget": 5.0})
+    indexed = shop.view.get(pd.DataFrame({"item": [1, 2]}, index=[1, 0]), inputs={"budget": 5.0})
     with shop.view.logger() as logger:
         for message, arguments, options in [
             ("an answer of", (doubles.get([1]), "r"), buyer),
@@ -159,7 +119,7 @@ def test_an_answer_of_several_multi_gets_keeps_its_order(shop):
     shop = shop()
     with shop.view.logger() as logger:
         logger.log(shop.get(range(9000)), 1, np.arange(9000), shown=[8999, 1, 2, 4096])
-    rows = sorted(shop.rows("log_position", "item_no", "prediction"))
+    rows = sorted(shop.rows("log_position", "item", "prediction"))
     assert rows == [(0, 8999, 8999), (1, 1, 1), (2, 2, 2), (3, 4096, 4096)]
 
 
@@ -172,7 +132,7 @@ def test_a_forked_process_logs_its_own_rows_and_flushes_at_exit(shop):
             warnings.simplefilter("ignore", DeprecationWarning)
             child.start()
         child.join()
-    assert sorted(shop.rows("request_id", "item_no")) == [("child", 2), ("parent", 1)]
+    assert sorted(shop.rows("request_id", "item")) == [("child", 2), ("parent", 1)]
 
 
 def test_files_define_only_the_view_and_its_log_stays_as_long_as_the_view(shop, client):
@@ -186,8 +146,8 @@ def test_files_define_only_the_view_and_its_log_stays_as_long_as_the_view(shop, 
         client.drop("group", shop.log)
     with pytest.raises(stoa.InvalidInput, match="two columns named price"):
         client.apply(replace(shop.definition, logging=stoa.Logging(predictions=["price"])))
-    other = stoa.Entity("log_other", keys={"item_no": "Int64"})
-    with pytest.raises(stoa.InvalidInput, match="another column named item_no"):
+    other = stoa.Entity("log_other", keys={"item": "Int64"})
+    with pytest.raises(stoa.InvalidInput, match="another column named item"):
         client.apply(other, replace(shop.definition, logging=stoa.Logging(entities=[other])))
     assert "online: true" not in command(client, "describe", shop.log)
     with pytest.raises(stoa.InvalidInput, match="set `logging` on its view"):
@@ -205,7 +165,7 @@ def test_an_open_logger_follows_the_setting_and_a_wider_type(shop, client):
         wider = [*shop.group.features[:2], stoa.Feature("stock", "Int32")]
         shop.group = replace(shop.group, features=wider)
         client.apply(shop.group, replace(shop.definition, logging=True))
-        client.group(shop.group).write({"item_no": [1], "stock": [100_000]})
+        client.group(shop.group).write({"item": [1], "stock": [100_000]})
         eventually(lambda: logger.log(shop.get([1]), "wide"))
         logger.flush()
         client.apply(replace(shop.definition, logging=False))

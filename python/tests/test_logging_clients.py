@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import shutil
 import struct
 import subprocess
 import sys
@@ -17,6 +16,7 @@ import numpy as np
 import pytest
 
 import stoa
+from java_support import url_of
 
 ROOT = Path(__file__).parents[2]
 VIEW = "clients/all@1"
@@ -46,7 +46,6 @@ ITEMS = [1, 2, 3, 4, None, 2, 1, 4, 3, 1]
 KEYS, INPUTS = {"item": ITEMS, "land": ["de"]}, {"budget": [n / 3 for n in range(10)], "basket": [[1, 2]]}
 PREDICTIONS = {"score": [n / 7 for n in range(10)], "share": [0.1], "label": [f"l{n}" for n in range(10)]}
 REQUESTS = {"all": (None, 9), "shown": ([9, 3, 1, 1, 4, 2, 0, 8, 5], None)}
-needs_java = pytest.mark.skipif(not (shutil.which("mvn") and shutil.which("javac")), reason="needs Maven and a JDK")
 
 
 @pytest.fixture(scope="module")
@@ -119,10 +118,6 @@ def expected(client, view):
     return rows
 
 
-def url_of(client):
-    return f"http://{httpx.URL(client.console).netloc.decode()}"
-
-
 def post(client, action, body):
     url, headers = f"{url_of(client)}/v1/views/{VIEW}/{action}", {"Stoa-Deadline-Ms": "30000"}
     response = httpx.post(url, json=body, headers=headers, timeout=60)
@@ -152,21 +147,7 @@ def test_http_logs_every_status_from_the_given_position(client):
     assert logged(client, "edited")["r", 7]["log_statuses"] == "-----es-u"
 
 
-@pytest.fixture(scope="module")
-def java(tmp_path_factory):
-    work = tmp_path_factory.mktemp("java")
-    shutil.copy(ROOT / "java/pom.xml", work)
-    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath"
-    subprocess.run(["mvn", "--batch-mode", "-q", goal, "-Dmdep.outputFile=classpath"], cwd=work, check=True)
-    path = f"{work / 'classes'}:{(work / 'classpath').read_text()}"
-    programs = [ROOT / f"java/src/test/java/stoa/client/{name}.java" for name in ("LoggedRequests", "LinearScorer")]
-    sources = [*ROOT.glob("java/src/main/java/**/*.java"), *programs]
-    subprocess.run(["javac", "-encoding", "UTF-8", "-cp", path, "-d", work / "classes", *sources], check=True)
-    return ["java", "--add-opens=java.base/java.nio=ALL-UNNAMED", "-cp", path]
-
-
 @pytest.mark.full
-@needs_java
 def test_java_logs_the_same_rows(client, expected, java):
     printed = subprocess.check_output([*java, "stoa.client.LoggedRequests", url_of(client), VIEW], text=True)
     assert printed == "LogCounts[logged=19, dropped=0, skipped=0, error=Optional.empty]\n"
@@ -174,7 +155,6 @@ def test_java_logs_the_same_rows(client, expected, java):
 
 
 @pytest.mark.full
-@needs_java
 @pytest.mark.usefixtures("view")
 def test_the_java_example_logs_the_scores_that_it_returns(client, java):
     command = [*java, "stoa.client.LinearScorer", url_of(client), "clients/numbers@1", "item", "linear@1", "0.5,2,0.25"]
@@ -186,7 +166,6 @@ def test_the_java_example_logs_the_scores_that_it_returns(client, java):
 
 
 @pytest.mark.full
-@needs_java
 def test_a_model_is_trained_served_from_both_languages_retrained_from_its_log_and_retired(java):
     command = [sys.executable, ROOT / "python/examples/model_life.py", "--households=60", f"--java={java[-1]}"]
     done = subprocess.run(command, text=True, capture_output=True, env=os.environ | {"OMP_NUM_THREADS": "1"})

@@ -21,7 +21,7 @@ REPORT = {"location": "file:///h/t", "archiver": "a-1", "rows": 7, "open_gaps": 
 @pytest.fixture(scope="module")
 def admin(tmp_path_factory):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("stoa._local._start_archiver", lambda directory: None)
+        patch.setattr("stoa._local._has_offline_extra", lambda: False)
         client = stoa.local(tmp_path_factory.mktemp("records"))
     client.apply(ENTITY)
     yield client

@@ -35,7 +35,8 @@ def test_plans_count_the_rows_that_they_delete(cluster: Cluster) -> None:
         assert vars(client.apply(typo).losses["group shop/scores@1"]) == loss
 
     empty = cluster.definitions(project("shop"))
-    assert "deletes 102 rows" in cluster.must("drop", "group", "shop/scores@1", "--dry-run")
+    refused = cluster.run("drop", "group", "shop/scores@1", "--dry-run")
+    assert refused.code == 1 and "deletes 102 rows" in refused.output and "is read by views" in refused.output
     assert "deletes 102 rows" in cluster.must("plan", empty, "--delete")
     assert "deletes 102 rows" in cluster.must("apply", empty, "--delete")
     missing = cluster.run("drop", "group", "shop/scores@1", "--dry-run")

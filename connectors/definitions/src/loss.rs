@@ -6,9 +6,10 @@ use std::time::Duration;
 use stoa_client::{Client, Droppable};
 use stoa_env::Transport;
 use stoa_protocol::catalog::{Definition, GroupDefinition};
+use stoa_protocol::history::HistoryReport;
 
 /// Long enough for a leader election.
-const SOURCE_DEADLINE: Duration = Duration::from_secs(5);
+const METADATA_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The data that a change to one definition deletes.
 #[derive(Debug, Clone, serde::Serialize, utoipa::ToSchema)]
@@ -25,7 +26,15 @@ impl Loss {
     /// What a drop deletes; `None` for definitions without data.
     pub async fn of_drop(client: &Client<impl Transport>, what: &Droppable) -> Option<Self> {
         match what {
-            Droppable::Group(name) => Some(Self::new("rows", ["deletes", "row"], rows(client, name, None).await)),
+            Droppable::Group(name) => {
+                let mut loss = Self::new("rows", ["deletes", "row"], rows(client, name, None).await);
+                if loss.count == Some(0)
+                    && let Ok(Some(message)) = Box::pin(offline_rows(client, name)).await
+                {
+                    loss.message = message;
+                }
+                Some(loss)
+            }
             Droppable::Source(name) => {
                 Some(Self::new("checkpoints", ["deletes", "Kafka checkpoint"], checkpoints(client, name).await))
             }
@@ -89,7 +98,24 @@ async fn rows(client: &Client<impl Transport>, group: &str, ttl_us: Option<i64>)
     Ok(client.for_project(group).await?.group(group).await?.count_rows(ttl_us).await?)
 }
 
+/// What a drop does to the rows of a feature group, if it is offline-only.
+async fn offline_rows(client: &Client<impl Transport>, group: &str) -> anyhow::Result<Option<String>> {
+    let client = client.for_project(group).await?;
+    if !client.is_offline(group).await? {
+        return Ok(None);
+    }
+    let histories = client.histories(METADATA_DEADLINE).await?;
+    let report = histories.iter().find(|of| of.group.to_string() == group).map(|of| &of.report);
+    Ok(Some(match report.filter(|report| !report.location.is_empty()) {
+        Some(HistoryReport { rows, location, .. }) => format!(
+            "deletes the rows that are not archived yet, and leaves {rows} stored {} in {location}",
+            if *rows == 1 { "row" } else { "rows" }
+        ),
+        None => "deletes the rows that are not archived yet; no archiver has reported a table".to_owned(),
+    }))
+}
+
 async fn checkpoints(client: &Client<impl Transport>, source: &str) -> anyhow::Result<u64> {
-    let found = client.for_project(source).await?.sources(Some(source), SOURCE_DEADLINE).await?;
+    let found = client.for_project(source).await?.sources(Some(source), METADATA_DEADLINE).await?;
     Ok(found.sources.iter().map(|source| source.partitions.len() as u64).sum())
 }

@@ -78,7 +78,7 @@ pub struct TableRows {
     pub table: String,
     /// The full name of its feature group.
     pub group: String,
-    /// The number of rows erased.
+    /// The number of stored rows erased. It includes deletes and repeated writes, which reads do not return.
     pub rows: u64,
     /// The number of data files that held them.
     pub files_rewritten: u64,
@@ -167,7 +167,7 @@ impl fmt::Display for Receipt {
             format!("{}{place}: {}", of.group, count(of.rows, "row"))
         });
         section(f, "\nOnline store:", groups.collect())?;
-        let tables = self.history.iter().map(|of| format!("{}: {}", of.table, count(of.rows, "row")));
+        let tables = self.history.iter().map(|of| format!("{}: {}", of.table, count(of.rows, "stored row")));
         if !self.history.is_empty() {
             section(f, "\nHistory:", tables.collect())?;
         }

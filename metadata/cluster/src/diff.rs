@@ -92,6 +92,11 @@ impl History {
         known.ok().map(|at| &self.states[at])
     }
 
+    /// All states that are still kept.
+    pub fn newest_first(&self) -> impl Iterator<Item = &Arc<ClusterMetadata>> {
+        self.states.iter().rev()
+    }
+
     /// Like [`Self::get`], but falls back to the state of an unformed cluster, which is a valid base for every node.
     pub fn get_or_empty(&self, version: MapVersion) -> &Arc<ClusterMetadata> {
         self.get(version).unwrap_or(&self.empty)

@@ -15,7 +15,7 @@ from typing import Any
 from . import _native
 from ._link import Link
 from ._reports import Applied, Change, Loss, Plan
-from .definitions import Definition, to_yaml
+from .definitions import Definition, FeatureView, to_yaml
 from .errors import Conflict, InvalidInput
 
 Definitions = str | os.PathLike[str] | Definition
@@ -23,8 +23,8 @@ _Nested = Iterable[Definitions | Iterable[Definitions]]
 
 
 def plan(link: Link, definitions: _Nested, *, delete: bool) -> Plan:
-    with _entity_advice():
-        changes, messages = _native.Catalog(link.connection()).plan(_request(link, definitions, delete=delete))
+    with _conflict_advice(sources := list(_flatten(definitions))):
+        changes, messages = _native.Catalog(link.connection()).plan(_request(link, sources, delete=delete))
     _warn(messages)
     return Plan(
         Change(one["action"], one["name"], one["before"], one["after"], Loss(**one["loss"]) if "loss" in one else None)
@@ -33,8 +33,8 @@ def plan(link: Link, definitions: _Nested, *, delete: bool) -> Plan:
 
 
 def apply(link: Link, definitions: _Nested, *, delete: bool) -> Applied:
-    with _entity_advice():
-        summary, messages = _native.Catalog(link.connection()).apply(_request(link, definitions, delete=delete))
+    with _conflict_advice(sources := list(_flatten(definitions))):
+        summary, messages = _native.Catalog(link.connection()).apply(_request(link, sources, delete=delete))
     _warn(messages)
     defined, unchanged, deleted, version, unconfirmed, lost = summary
     losses = {name: Loss(**loss) for name, loss in json.loads(lost).items()}
@@ -48,9 +48,9 @@ def drop(link: Link, kind: str, name: str, to: str | None = None, *, if_unused: 
         _warn(_native.Catalog(link.connection()).drop(kind, name, to, if_unused))
 
 
-def _request(link: Link, definitions: _Nested, *, delete: bool) -> dict[str, Any]:
+def _request(link: Link, sources: Iterable[Definitions], *, delete: bool) -> dict[str, Any]:
     inputs: list[Path | tuple[str, str]] = []
-    for source in _flatten(definitions):
+    for source in sources:
         if isinstance(source, Definition):
             inputs.append((f"<{type(source).__name__} {source.full_name}>", to_yaml(source)))
         elif isinstance(source, str) and ("\n" in source or ":" in source) and not os.path.exists(source):
@@ -68,12 +68,15 @@ def _request(link: Link, definitions: _Nested, *, delete: bool) -> dict[str, Any
 
 
 @contextmanager
-def _entity_advice() -> Iterator[None]:
+def _conflict_advice(sources: Iterable[Definitions]) -> Iterator[None]:
     try:
         yield
     except Conflict as error:
         if re.search(r"\bentity \w+ already exists", str(error)):
             error.args = (f"{error}. If from_frame inferred it, pass the existing Entity or a new name as entity=",)
+        fitted = (one for one in sources if isinstance(one, FeatureView) and one.fitted_on)
+        if any(f"view {one.full_name} already exists" in str(error) for one in fitted):
+            error.args = (f"{error}. Pass an unused one to fit() as version=",)
         raise
 
 

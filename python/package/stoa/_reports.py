@@ -192,7 +192,7 @@ class Receipt:
     groups: dict[str, int]
     """The number of rows deleted from each feature group."""
     history: list[dict[str, Any]]
-    """Each history table, with the number of rows erased from it."""
+    """Each history table, with the number of stored rows erased from it. Those include deletes and repeated writes."""
     remaining: dict[str, list[dict[str, Any]]]
     """What may still hold the keys or values, by kind."""
     problems: list[str]

@@ -2,7 +2,9 @@
 
 import warnings
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Any, TypeVar
+
+import pyarrow as pa
 
 import documents
 import stoa
@@ -18,7 +20,10 @@ from .world import World
 
 Result = TypeVar("Result")
 
-ERASED = KEYS[-1]
+Row = tuple[int | None, int | None, float]
+"""A logged key, value and prediction."""
+
+BUYER, ERASED = KEYS[1], KEYS[-1]
 
 
 def _has_history(model: Model, group: str) -> bool:
@@ -31,7 +36,7 @@ def _can_log(model: Model, group: str, meanwhile: str) -> bool:
 
 @action(GROUPS, ("nothing", "restart", "archiver_down", "forget"), theme="models", weight=3, when=_can_log)
 def log_requests(world: World, group: str, meanwhile: str) -> None:
-    """The log has each shown row once, with the values that were served, unless its customer is erased."""
+    """The log and its training set have each shown row once, as it was served, unless its customer is erased."""
     model, cluster = world.model, world.owner(group)
     name = _new_view(world, group, logging=True)
     view = _eventually(world, lambda: world.client.view(f"{name}@1"))
@@ -54,11 +59,42 @@ def log_requests(world: World, group: str, meanwhile: str) -> None:
     served, keys = [*model.column(group, "n"), None], [*KEYS, None]
     expected = [(keys[row], served[row], row / 2) for row in shown if not (meanwhile == "forget" and row == ERASED)]
     rows = _eventually(world, lambda: world.client.group(f"{name}_log@1").history.read(progress=False)).to_arrow()
-    got = list(zip(*(rows[column].to_pylist() for column in ("customer_id", "n", "prediction")), strict=True))
-    if got != expected:
+    if (got := _rows(rows)) != expected:
         invariant = Invariant.FORWARD if len(got) > len(expected) else Invariant.COPIES
         raise Violation(invariant, f"the log of {name} has {got}, expected {expected}")
+    _check_training_set(world, view, expected)
+    _check_skew(world, group, view, len(expected))
     world.apply()
+
+
+def _check_training_set(world: World, view: stoa.View, logged: list[Row]) -> None:
+    """Only the row of one customer has an outcome, and a saved set returns the same rows."""
+    outcomes = [{"request_id": "request", "customer_id": BUYER, "t": now(), "bought": True}]
+    expected = [(*row, row[0] == BUYER) for row in logged]
+    name = view.name.removesuffix("@1")
+    options: dict[str, Any] = {"defaults": {"bought": False}, "name": name, "progress": False}
+    built = _eventually(world, lambda: view.log.training_set(outcomes, "t", **options))
+    with warnings.catch_warnings():
+        # The table counts an erasure again when an archiver repeats it.
+        warnings.filterwarnings("ignore", "keys were erased")
+        reproduced = _eventually(world, lambda: world.client.training_set(name, progress=False))
+    for training in (built, reproduced):
+        if (got := _rows(training.to_arrow(), "bought")) != expected:
+            raise Violation(Invariant.COPIES, f"a training set from the log of {name} has {got}, expected {expected}")
+
+
+def _check_skew(world: World, group: str, view: stoa.View, rows: int) -> None:
+    """History explains what was served, except for the rows that a gap may have lost."""
+    checks.flush_history(world, group)
+    found = _eventually(world, lambda: view.log.compare(progress=False))
+    excused = ("gap", "in_flight") if world.group(f"{group}@1").history.gaps else ("in_flight",)
+    if found.rows != rows or any(one.cause not in excused for one in found.differences):
+        raise Violation(Invariant.COPIES, f"{view.name} has logged {rows} rows without skew, but: {found}")
+
+
+def _rows(table: pa.Table, *more: str) -> list[tuple[object, ...]]:
+    columns = "customer_id", "n", "prediction", *more
+    return list(zip(*(table[column].to_pylist() for column in columns), strict=True))
 
 
 @action(GROUPS, theme="models", weight=2, when=_has_history)

@@ -2,6 +2,7 @@
 
 pub mod change_stream;
 mod checks;
+mod offline_groups;
 mod redefinitions;
 pub mod repartitions;
 mod scan;

@@ -10,7 +10,7 @@ use stoa_protocol::catalog::{Definition, GrantDefinition};
 use stoa_protocol::checks::Checks;
 use stoa_protocol::evolution::evolve;
 use stoa_protocol::extension::{ExtensionMap, Extensions, replacements};
-use stoa_protocol::logging::LOG_ENTITY;
+use stoa_protocol::logging::{LOG_ENTITY, log_name};
 use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::memory_quota::MemoryQuota;
 use stoa_protocol::on_demand::OnDemandView;
@@ -110,6 +110,7 @@ pub(super) fn plan(
                 return Ok(action);
             }
             check_placement(&entry, target)?;
+            check_log(&entry, &existing)?;
             for extensions in extensions.values() {
                 extensions.check(&entry.definition).map_err(|error| format!("cannot be restored: {error}"))?;
             }
@@ -300,6 +301,20 @@ fn resolve(
         }
         (_, _, OnExisting::Overwrite) => Ok(Action::Replace),
         (_, _, OnExisting::Refuse) => Err(format!("{EXISTS} and differs from the backup")),
+    }
+}
+
+/// A restore keeps the rows of a log, so they must not get another view.
+fn check_log(entry: &CatalogEntry, existing: &BTreeMap<DefinitionId, &CatalogEntry>) -> Result<(), String> {
+    let id = entry.definition.id();
+    let DefinitionId::Of(Subject::View(view)) = &id else { return Ok(()) };
+    let (log, differs) = (log_name(view), existing.get(&id).is_some_and(|old| old.definition != entry.definition));
+    match existing.get(&DefinitionId::Of(Subject::Group(log.clone()))).map(|of| &of.definition) {
+        Some(Definition::Group(group)) if differs && group.entity == LOG_ENTITY => Err(format!(
+            "differs from the backup, and its log has the rows of the current definition; first remove its `logging` \
+             and run `stoa drop group {log}`"
+        )),
+        _ => Ok(()),
     }
 }
 

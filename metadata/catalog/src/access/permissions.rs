@@ -284,9 +284,16 @@ impl Catalog {
         match features.iter().find(|at| denied_personal.contains(at)) {
             None => Ok(()),
             Some(at) => {
-                let name = &group.features[usize::from(*at)].name;
-                let what = format!("read personal feature {name} of feature group {}", group.full_name());
-                self.forbid(principal, &what, &group.project)
+                let (name, full_name) = (&group.features[usize::from(*at)].name, group.full_name());
+                let Some(owner) = self.denying_owner(principal, group) else {
+                    let what = format!("read personal feature {name} of feature group {full_name}");
+                    return self.forbid(principal, &what, &group.project);
+                };
+                let what = format!(
+                    "read {full_name}: its view was dropped, so any column can have values of the personal features \
+                     of project {owner}"
+                );
+                self.forbid(principal, &what, owner)
             }
         }
     }
@@ -319,10 +326,10 @@ impl Catalog {
 
     /// The positions of the personal features that the caller may not read.
     pub(crate) fn denied_personal(&self, principal: &Principal, group: &FeatureGroup) -> BTreeSet<u16> {
-        let is_permitted = |project: &str| {
-            self.role(principal, project) == Some(Role::Owner)
-                || self.access(project).is_none_or(|access| principal.reads_personal(project, access))
-        };
+        let is_permitted = |project: &str| self.may_read_personal(principal, project);
+        if self.denying_owner(principal, group).is_some() {
+            return (0..group.features.len() as u16).collect();
+        }
         if group.is_log() {
             // The projects that own the features decide, as they do for the view. The log can outlast them.
             let is_denied =
@@ -330,6 +337,16 @@ impl Catalog {
             return self.logged_personal(group).filter(|(_, owner)| is_denied(owner)).map(|(at, _)| at).collect();
         }
         if is_permitted(&group.project) { BTreeSet::new() } else { self.personal_features(group) }
+    }
+
+    fn may_read_personal(&self, principal: &Principal, project: &str) -> bool {
+        self.role(principal, project) == Some(Role::Owner)
+            || self.access(project).is_none_or(|access| principal.reads_personal(project, access))
+    }
+
+    /// The project whose personal features keep the caller from reading a log that has outlasted its view.
+    fn denying_owner<'a>(&'a self, principal: &Principal, group: &'a FeatureGroup) -> Option<&'a str> {
+        self.possible_personal_owners(group).into_iter().find(|owner| !self.may_read_personal(principal, owner))
     }
 
     /// The positions of a feature group's personal features.

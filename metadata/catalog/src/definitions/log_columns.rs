@@ -17,10 +17,10 @@ pub(crate) struct LogColumn {
     pub personal: BTreeSet<String>,
 }
 
-/// A hidden link that is the key of a personal feature.
+/// A hidden link that is the key of a feature.
 pub(crate) struct HiddenKey {
-    feature: String,
-    link: String,
+    pub feature: String,
+    pub link: String,
     /// See [`HIDDEN_KEY`].
     pub alias: String,
 }
@@ -127,12 +127,17 @@ impl Catalog {
 
     /// The hidden links through which a view finds personal features.
     pub(crate) fn hidden_keys(&self, known: &KnownView) -> Vec<HiddenKey> {
+        let personal = BTreeSet::from_iter(self.personal_in_view(&known.view).names);
+        self.hidden_keys_of(known, |feature| personal.contains(feature))
+    }
+
+    /// The hidden links through which a view finds the features whose names match `filter`.
+    pub(crate) fn hidden_keys_of(&self, known: &KnownView, filter: impl Fn(&str) -> bool) -> Vec<HiddenKey> {
         let (view, hidden, mut found) = (&known.view, known.definition.hidden(), Vec::new());
-        let personal = BTreeSet::from_iter(self.personal_in_view(view).names);
         let is_hidden =
             |link: &str| view.features.iter().position(|of| of.name == link).is_some_and(|at| hidden.contains(at));
         for (feature, role) in view.features.iter().zip(view.roles_by_feature()) {
-            let Some(source) = self.group(feature.group).filter(|_| personal.contains(&feature.name)) else { continue };
+            let Some(source) = self.group(feature.group).filter(|_| filter(&feature.name)) else { continue };
             for key in role.into_iter().flat_map(|role| &role.keys) {
                 if let Some(link) = key.link().filter(|link| is_hidden(link)) {
                     let alias = format!("{HIDDEN_KEY}{}.{}", source.group.entity.name, key.key);

@@ -1,6 +1,7 @@
 //! Keeps the [logs](stoa_protocol::logging) of views in step with those views. Users never define a log themselves.
 //!
 //! A log outlasts its view and the view's `logging`, because its rows are training data. It only gains columns.
+//! `orphaned_logs.rs` has the rules for a log without its view.
 
 use std::collections::BTreeSet;
 
@@ -115,7 +116,7 @@ impl Catalog {
             .collect()
     }
 
-    fn log_named(&self, name: &FullName) -> Option<&FeatureGroup> {
+    pub(super) fn log_named(&self, name: &FullName) -> Option<&FeatureGroup> {
         self.group_named(&name.project, &name.name, name.version).map(|known| &known.group).filter(|of| of.is_log())
     }
 

@@ -13,6 +13,7 @@ mod logs;
 mod lookups;
 mod offline;
 mod on_demand;
+mod orphaned_logs;
 pub(crate) mod pools;
 mod recovery;
 mod shares;

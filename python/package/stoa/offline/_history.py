@@ -11,6 +11,7 @@ from .._progress import Progress
 from .._terminal import print_text
 from ..errors import Forbidden
 from ._tables.locate import open_tables, request_flush, statuses_of
+from ._tables.outages import reported_gaps
 from ._tables.state import HistoryGap, State
 from ._tables.table import Table
 
@@ -43,7 +44,7 @@ class History:
     @property
     def gaps(self) -> list[HistoryGap]:
         """The periods in which writes may be missing."""
-        return list(self._table().state.gaps)
+        return reported_gaps(self._table())
 
     def read(
         self,

@@ -23,6 +23,7 @@ from ._erasure.pending_erasures import hide_erased
 from ._queries.history_query import HistoryQuery, Selected
 from ._queries.overlap import _exact_time
 from ._tables.locate import current_tables
+from ._tables.outages import reported_gaps
 from ._tables.pins import Pin, retry_lost_files
 from ._tables.schema import ORIGIN, TIME, FeatureSpec, GroupSpec
 from ._tables.segments import END_US, START_US
@@ -69,7 +70,7 @@ def read(group: Group, start: Time, end: Time, options: Options) -> Any:
         if not options.accept_gaps:
             _check_gaps(table)
         hide_erased(group._link, [table])
-        pin, gaps = Pin.of(table), list(table.state.gaps)
+        pin, gaps = Pin.of(table), reported_gaps(table)
 
         def select() -> Selected:
             # A log has nothing before its cutoff, so all that it has is a complete period.
@@ -144,7 +145,7 @@ def _fields(spec: GroupSpec, features: Sequence[FeatureSpec], rename: Mapping[st
 
 
 def _check_gaps(table: Table) -> None:
-    if gaps := table.state.open_gaps:
+    if gaps := [gap for gap in reported_gaps(table) if not gap.accepted]:
         name, more = table.spec.name, f", and {len(gaps) - 1} more" if len(gaps) > 1 else ""
         raise Conflict(
             f"the history of {name} has a gap {gaps[0]}{more}. Rows of any period may be missing; accept that with "

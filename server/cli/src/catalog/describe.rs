@@ -14,7 +14,8 @@ use stoa_protocol::checks::Checks;
 use stoa_protocol::drift::{DriftInterval, IgnoreDrift};
 use stoa_protocol::escape;
 use stoa_protocol::expression::Program;
-use stoa_protocol::extension::Extension;
+use stoa_protocol::extension::{Extension, Extensions};
+use stoa_protocol::logging::{LOG_ENTITY, Logging, log_name};
 use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::statistics::RowStatistics;
 use stoa_protocol::{ErrorCode, Feature, FeatureGroup, FeatureView, OnExpired, Storage, Value};
@@ -162,9 +163,26 @@ impl DescribeCommand {
             as_text += &(usage::about(&found, None) + &usage::readers(&found));
             usage::add_json(&mut as_json, &found);
         }
-        add_drift_options(client, Subject::View(FullName::parse("a view", &view.name)?), &mut as_text, &mut as_json)
-            .await;
+        let name = FullName::parse("a view", &view.name)?;
+        add_log(client, &name, &mut as_text, &mut as_json).await;
+        add_drift_options(client, Subject::View(name), &mut as_text, &mut as_json).await;
         self.print(client, as_text, as_json).await
+    }
+}
+
+async fn add_log(
+    client: &Client<QuicTransport>,
+    view: &FullName,
+    as_text: &mut String,
+    as_json: &mut serde_json::Value,
+) {
+    let (log, subject) = (log_name(view), Subject::View(view.clone()));
+    let ids = [Subject::Group(log.clone()), subject.clone()].map(DefinitionId::Of);
+    let found = client.definitions_extended(&ids).await.unwrap_or_default();
+    if found.base.iter().any(|of| matches!(of, Definition::Group(group) if group.entity == LOG_ENTITY)) {
+        let is_on = found.extensions.get(&subject).is_some_and(Extensions::has::<Logging>);
+        *as_text += &usage::line("log", &format!("{log}{}", if is_on { "" } else { " (logging is off)" }));
+        as_json["log"] = serde_json::json!({"group": log.to_string(), "logging": is_on});
     }
 }
 

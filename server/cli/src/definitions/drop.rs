@@ -161,16 +161,18 @@ impl DropCommand {
         }
         ensure!(!asks || agrees(&format!("Drop {label}?"))?, "nothing was dropped");
         let loss = Loss::of_drop(&client, &what).await;
-        if dry_run && loss.is_none() {
+        if dry_run {
+            // The count is of use even if the drop is refused until something else is dropped.
+            if let Some(loss) = &loss {
+                print_line(&format!("{label}: the drop {loss}; dry run, nothing was dropped"))?;
+            }
             warn(&client.review_drop(&what, DROP_DEADLINE).await?.warnings);
-            return print_line(&format!("{label}: dry run, nothing was dropped")).map(|()| 0);
+            return match loss {
+                Some(loss) => Ok(loss.count().is_none().into()),
+                None => print_line(&format!("{label}: dry run, nothing was dropped")).map(|()| 0),
+            };
         }
         let review = review_drop(&client, &what, REVIEW_DEADLINE).await;
-        if let Some(loss) = loss.as_ref().filter(|_| dry_run) {
-            warn(&review.warnings);
-            print_line(&format!("{label}: the drop {loss}; dry run, nothing was dropped"))?;
-            return Ok(loss.count().is_none().into());
-        }
         let answer = client.drop(&what, DROP_DEADLINE).await?;
         loss.iter().for_each(|loss| note(&format!("{label}: the drop {loss}")));
         warn(&review.warnings);

@@ -15,6 +15,7 @@ pub(crate) mod external_record;
 mod holds;
 mod initialize;
 mod log_marks;
+mod logged_views;
 mod open_projects;
 pub(crate) mod preflight;
 pub(crate) mod propose;

@@ -55,6 +55,7 @@ impl Metadata {
     ) -> Result<Vec<u8>, ErrorBody> {
         let deadline = self.ctx.now().plus(timeout);
         self.check_holds(&command)?;
+        self.check_views_of_logs(&command)?;
         self.await_first_timeline(timeout).await;
         self.wait_for_upgrade(&command, deadline.since(self.ctx.now())).await;
         Box::pin(self.mark_logs_before(&command, deadline.since(self.ctx.now()))).await?;

@@ -28,7 +28,7 @@ _SUFFIXES: dict[type, str] = {
 
 
 def fit(view: View, training: Any, encoders: Iterable[Encoder], rows: Any, version: int | None) -> FeatureView:
-    selected = fit_rows(training, rows)
+    selected = fit_rows(view._link, training, rows)
     if selected.view["name"] != view.name:
         raise InvalidInput(f"the training set is of {selected.view['name']}, not of {view.name}")
     if selected.name is None:
@@ -54,6 +54,7 @@ def fit(view: View, training: Any, encoders: Iterable[Encoder], rows: Any, versi
         project=project,
         version=int(current) + 1 if version is None else version,
         description=source["description"] or None,
+        owner=source["owner"] or None,
         entities=list(map(_entity, source["entities"])),
         features=[one.hidden() if _name_in_view(one) in replaced else one for one in stored],
         inputs=cast(dict[str, FeatureType], view.inputs) or None,

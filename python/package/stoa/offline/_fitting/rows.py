@@ -13,11 +13,13 @@ from ... import _native
 from ..._arrow import record_batch, type_of
 from ..._inputs import input_values
 from ..._keys import is_spark_frame
+from ..._link import Link
 from ...errors import InvalidInput
 from .._training.label_values import find_inputs
 from .._training.on_demand import BATCH_ROWS, inputs_of
 from .._training.training_set import TrainingSet
 from .distribution import Distribution
+from .erased_rows import erased_rows, warn_of_erased_rows
 
 
 class FitRows(Protocol):
@@ -34,10 +36,11 @@ class FitRows(Protocol):
         """How many different keys have a value in the column."""
 
 
-def fit_rows(training: Any, rows: Any) -> FitRows:
+def fit_rows(link: Link, training: Any, rows: Any) -> FitRows:
     if isinstance(training, TrainingSet):
-        return _DuckDBRows(training, rows)
+        return _DuckDBRows(link, training, rows)
     if is_spark_frame(training) and "training_definition" in vars(training):
+        warn_of_erased_rows(vars(training).get("_erased_groups", ()), stacklevel=5)
         return _SparkRows(training, rows)
     raise InvalidInput(
         f"expected the unchanged result of training_set(), got {type(training).__name__}; select a part with rows="
@@ -45,7 +48,7 @@ def fit_rows(training: Any, rows: Any) -> FitRows:
 
 
 class _DuckDBRows:
-    def __init__(self, training: TrainingSet, rows: Any) -> None:
+    def __init__(self, link: Link, training: TrainingSet, rows: Any) -> None:
         self._training, self.name, self.view = training, training.name, training._view
         self.view = self.view.get("logged_view") or self.view
         self._mask = np.ones(len(training), bool) if rows is None else np.asarray(rows)
@@ -55,6 +58,7 @@ class _DuckDBRows:
             raise InvalidInput(
                 "rows and the labels have different indexes; compute it from the labels as they were given"
             )
+        self._mask = self._mask & ~erased_rows(link, training)
         self.count = int(self._mask.sum())
 
     def distribution(self, column: str, kind: str) -> Distribution:

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from functools import cached_property, partial
 from itertools import chain
 from operator import methodcaller
@@ -22,7 +22,7 @@ from .._tables.schema import TIME as TIME_TYPE
 from .._training import build
 from .._training.history_labels import LabelSource
 from .._training.history_rows import HistoryRows
-from .._training.log_training_set import LogTrainingSet, log_definition
+from .._training.log_training_set import LogTrainingSet, OutcomeReport, log_definition
 from .._training.spooled_rows import SpooledRows
 from .._training.time_option import Time, parse_time
 
@@ -134,7 +134,8 @@ class LoggedRows:
 
     def sample(self, count: int) -> tuple[LogTrainingSet, int]:
         """Up to `count` random rows, and the number of all. Only the values of those rows are read."""
-        rows = self.read([])
+        if not len(rows := self.read([])):
+            raise NotFound(f"no logged row of {self.name} is in this period; check start (--start) and model (--model)")
         chosen = np.sort(np.random.default_rng().choice(len(rows), min(count, len(rows)), replace=False))
 
         def parts() -> Iterator[pa.Table]:
@@ -144,12 +145,20 @@ class LoggedRows:
                 yield part.take(chosen[start:end] - first)
                 first += len(part)
 
-        return self.join(SpooledRows(rows.schema, parts()), None, None), len(rows)
+        return self.join(SpooledRows(rows.schema, parts())), len(rows)
 
-    def join(self, labels: SpooledRows, name: str | None, outcomes: LabelSource | None) -> LogTrainingSet:
+    def join(
+        self,
+        labels: SpooledRows,
+        name: str | None = None,
+        outcomes: LabelSource | None = None,
+        report: OutcomeReport | None = None,
+    ) -> LogTrainingSet:
         """Adds the logged columns to labels that start with `IDENTITY`. `outcomes` is the source of the others."""
         view = self.view._open().definition() if self.view else None
         definition = log_definition(self.name, self.group._reopen().definition(), view, self.added_keys)
+        # A recipe saves the definition, in which earlier releases ignore unknown fields.
+        definition["outcomes"] = report and asdict(report)
         source = LabelSource(self.group.name, _ENTITY, [*self.keys, *(outcomes.keys if outcomes else ())], outcomes)
         options = build.Options(name=name, memory_limit=self.options.memory_limit, progress=self.options.progress)
         joined: LogTrainingSet = build.build_from_log(self.link, self.group, definition, labels, source, options)

@@ -54,9 +54,7 @@ def training_set(logged: LoggedRows, outcomes: Outcomes, name: str | None) -> Lo
     # Warnings come before saving, so that one that is turned into an error leaves the name free.
     if message := report._warning(keys):
         warnings.warn(message, stacklevel=3)
-    result = logged.join(labels, name, source)
-    result.outcomes = report
-    return result
+    return logged.join(labels, name, source, report)
 
 
 def _open(logged: LoggedRows, outcomes: Outcomes, engine: DuckDB) -> tuple[Labels, list[str]]:

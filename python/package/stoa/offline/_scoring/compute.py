@@ -9,6 +9,7 @@ import pyarrow as pa
 from ..._progress import Meter
 from .._engines.duckdb import DuckDB
 from .._queries.visibility import Visibility
+from .._tables.outages import reported_gaps
 from .._tables.pins import Pin
 from .._training.build import Options, _start
 from .._training.served_ttls import with_earlier_ttls
@@ -36,7 +37,7 @@ def compute(
             # Only now can its warnings count the rows.
             view = with_earlier_ttls(view, tables, job, visibility)
         counts = job.join(view, pins, visibility).report
-        gaps = {group: list(table.state.gaps) for group, table in tables.items() if table.state.gaps}
+        gaps = {group: reported_gaps(table) for group, table in tables.items() if table.state.gaps}
         report = ScoringReport.of(view["name"], at_us, query.groups, counts, gaps)
         rows = job.result(None, None)
         if options.spark is None:

@@ -12,7 +12,7 @@ from ... import _native
 from ..._link import Link
 from .generations import Generations
 from .segments import END_US, Period, Segments
-from .state import State
+from .state import HistoryGap, State
 from .storage import Storage
 from .table import Table
 
@@ -40,6 +40,25 @@ class Outage(NamedTuple):
 
     def save(self, storage: Storage) -> None:
         storage.write(f"{_DIRECTORY}/{self.served_us}-{self.unserved_us}", b"\n")
+
+
+class OfflineGap(HistoryGap):
+    """A gap while the feature group was offline-only. No baseline has its rows, so it is never `repaired`."""
+
+    def _status(self) -> str:
+        return "offline-only, so its rows are lost"
+
+
+def reported_gaps(table: Table) -> list[HistoryGap]:
+    """The gaps as users see them. In the table's state, `repaired` only says that no baseline is due."""
+    state = table.state
+    outages = _saved(table.storage) if state.gaps else []
+
+    def was_offline(gap: HistoryGap) -> bool:
+        overlaps = (one.unserved_us <= gap.until_us and (gap.since_us or 0) < one.end_us(state) for one in outages)
+        return gap.cause not in ("inherited", "rebuild") and any(overlaps)
+
+    return [OfflineGap(**vars(gap) | {"repaired": False}) if was_offline(gap) else gap for gap in state.gaps]
 
 
 def outages_of(table: Table) -> list[Outage]:

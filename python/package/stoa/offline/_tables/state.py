@@ -53,8 +53,11 @@ class HistoryGap:
 
     def __str__(self) -> str:
         since = "" if self.since_us is None else f"from {format_time(self.since_us)} "
-        status = ("repaired" if self.repaired else "being repaired") + (", accepted" if self.accepted else "")
+        status = self._status() + (", accepted" if self.accepted else "")
         return f"{since}until {format_time(self.until_us)}: {_CAUSES[self.cause]} ({status})"
+
+    def _status(self) -> str:
+        return "repaired" if self.repaired else "being repaired"
 
 
 @dataclass(frozen=True)

@@ -22,7 +22,7 @@ from ...errors import Conflict, Forbidden, InvalidInput, NotFound
 from .._erasure.pending_erasures import hide_erased
 from .._queries.visibility import Visibility, delay_of_flags
 from .._tables.locate import current_tables, reported_table, statuses_of
-from .._tables.outages import outages_of
+from .._tables.outages import outages_of, reported_gaps
 from .._tables.pins import Pin
 from .._tables.state import format_time
 from .._tables.storage import Storage
@@ -268,9 +268,11 @@ def _rejoin(
     hide_erased(link, tables.values())
     pins = recipe.pins(name, tables)
     joined = job.join(recipe.view, pins, recipe.visibility)
-    recipe.verify(name, tables, joined.checksum, job.table.first_us)
+    erased = recipe.verify(name, tables, joined.checksum, job.table.first_us)
     _warn(job, pins, recipe.visibility, name, own_rows, stacklevel=5)
-    return _result(link, job, recipe.view, name, recipe.source)
+    result = _result(link, job, recipe.view, name, recipe.source)
+    result._erased_groups = erased
+    return result
 
 
 def _warn(
@@ -331,10 +333,10 @@ def _check_same_request(
 
 def _check_gaps(tables: Mapping[str, Table]) -> None:
     for group, table in tables.items():
-        if gaps := table.state.open_gaps:
+        if gaps := [gap for gap in reported_gaps(table) if not gap.accepted]:
             more = f", and {len(gaps) - 1} more" if len(gaps) > 1 else ""
             raise Conflict(
-                f"the history of {group} has a gap {gaps[0]}{more}. Values that were overwritten then are missing; "
+                f"the history of {group} has a gap {gaps[0]}{more}. Values from that period may be missing; "
                 f"accept that with `stoa history gaps {group} --accept`, or once with accept_gaps=True (--accept-gaps)"
             )
         if table.spec.has_lifetime and (start := table.state.retained_from_us) is not None:

@@ -85,7 +85,7 @@ class OutcomeReport:
 class LogTrainingSet(TrainingSet):
     """One row per logged row, in order of time: its request, position and time, its outcome, and the logged columns.
 
-    `outcomes` counts what was joined. It is None for a set that `Client.training_set` has reproduced.
+    `outcomes` counts what was joined when the set was built. It is None if an earlier release has saved it.
     """
 
     outcomes: OutcomeReport | None = None
@@ -138,4 +138,7 @@ class LogJob(DuckDBJob):
         return statistics.profile(data, view | {"columns": columns}, online_rows, requests)
 
     def result(self, name: str | None, on_export: Callable[[str], None] | None) -> LogTrainingSet:
-        return LogTrainingSet(self._engine, self._view, self._labels, self._joined, self._with_keys(), name, on_export)
+        rows = LogTrainingSet(self._engine, self._view, self._labels, self._joined, self._with_keys(), name, on_export)
+        if counts := self._view.get("outcomes"):
+            rows.outcomes = OutcomeReport(**counts)
+        return rows

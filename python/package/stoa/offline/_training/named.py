@@ -127,8 +127,11 @@ class Recipe:
         keeps = not self.view.get("forgets_deletes")
         return {group: Pin(tables[group], one.order, tuple(one.blocks), keeps) for group, one in self.tables.items()}
 
-    def verify(self, name: str, tables: Mapping[str, Table], checksum: int, first_us: int) -> None:
-        """Warns after an erasure, and raises if a join has chosen other rows for any other reason."""
+    def verify(self, name: str, tables: Mapping[str, Table], checksum: int, first_us: int) -> list[str]:
+        """Warns after an erasure, and raises if a join has chosen other rows for any other reason.
+
+        Returns the feature groups with erasures if the rows have changed.
+        """
         states = {group: tables[group].state for group in self.tables}
         erased = [
             group
@@ -158,6 +161,7 @@ class Recipe:
             message = f"keys were erased from {', '.join(erased)} after {name} was saved; {effect}"
             # The stack level points at the caller of `View.training_set` or `Client.training_set`.
             warnings.warn(message, stacklevel=5)
+        return erased if checksum != self.checksum else []
 
 
 def full_name(name: str, view: str) -> str:

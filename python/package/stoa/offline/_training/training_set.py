@@ -41,6 +41,9 @@ class TrainingSet:
     collected. `name` is None unless the set is saved.
     """
 
+    _erased_groups: Sequence[str] = ()
+    """The feature groups in which erasures have changed its rows since it was saved."""
+
     def __init__(
         self,
         engine: DuckDB,

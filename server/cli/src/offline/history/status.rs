@@ -115,7 +115,8 @@ fn text(histories: &[HistoryStatus]) -> String {
     if histories.is_empty() {
         return "no feature group has history; set `history: true` on one and `stoa apply`".to_owned();
     }
-    let mut table = new_table(["feature group", "state", "rows", "open gaps", "archiver", "last report", "location"]);
+    let mut table =
+        new_table(["feature group", "state", "stored rows", "open gaps", "archiver", "last report", "location"]);
     for history in histories {
         let report = &history.report;
         table.add_row([

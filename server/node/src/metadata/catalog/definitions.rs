@@ -93,6 +93,7 @@ impl CatalogRequests {
     ) -> Result<Vec<u8>, ErrorBody> {
         check_change(&self.ctx.state().catalog, &who, &request)?;
         let command = MetadataCommand::Change(request.base).with(request.extensions);
+        self.metadata.check_views_of_logs(&command)?;
         self.metadata.wait_for_upgrade(&command, timeout / 4 * 3).await;
         let mut next = ClusterMetadata::clone(&self.ctx.state());
         let command = next.attribute(command, &who);
