@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use stoa_protocol::limits::{BATCH_BYTES_MAX, VALUE_BYTES_MAX};
-use stoa_protocol::{FeatureGroup, RowBatch, RowBatchBuilder};
+use stoa_protocol::limits::{BATCH_BYTES_MAX, BATCH_ROWS_MAX};
+use stoa_protocol::{BatchSize, FeatureGroup, RowBatch, RowBatchBuilder};
 
-use super::layout::Request;
+use super::request::Request;
 
 /// This many threads can add rows at once.
 const SHARDS: usize = 8;
@@ -51,6 +51,8 @@ impl Counters {
 pub(super) struct Buffer {
     shards: [Mutex<Shard>; SHARDS],
     bytes: AtomicUsize,
+    /// The most that a row adds to a batch, besides its key and variable-width values.
+    fixed_row_bytes: usize,
 }
 
 struct Shard {
@@ -63,7 +65,10 @@ impl Buffer {
     pub fn new(log: &FeatureGroup) -> Self {
         let all = Vec::from_iter(0..log.features.len() as u16);
         let shard = |_| Mutex::new(Shard { open: RowBatchBuilder::new(log, &all), full: Vec::new(), bytes: 0 });
-        Self { shards: std::array::from_fn(shard), bytes: AtomicUsize::new(0) }
+        let mut size = BatchSize::new(log.features.iter().map(|feature| feature.ty));
+        let empty = size.bytes();
+        size.add(0);
+        Self { shards: std::array::from_fn(shard), bytes: AtomicUsize::new(0), fixed_row_bytes: size.bytes() - empty }
     }
 
     pub fn bytes(&self) -> usize {
@@ -72,23 +77,25 @@ impl Buffer {
 
     /// Adds the rows of a request. Returns the number of those that are too large.
     pub fn add(&self, request: &Request<'_>, time_us: i64) -> usize {
+        let mut sizes = request.variable_bytes();
+        sizes.iter_mut().for_each(|size| *size = size.saturating_add(self.fixed_row_bytes));
         let free = self.shards.iter().find_map(|shard| shard.try_lock().ok());
         let Shard { open, full, bytes } = &mut *free.unwrap_or_else(|| lock(&self.shards[SHARDS - 1]));
-        let (before, mut too_large) = (*bytes, 0);
-        request.for_each_row(|key, values| {
-            let sizes = values.iter().flatten().map(|value| value.len());
-            let (size, largest) = sizes.fold((key.len(), 0), |(sum, most), size| (sum + size, size.max(most)));
-            if size > ROW_BYTES_MAX || largest > VALUE_BYTES_MAX {
-                too_large += 1;
-                return;
+        let (before, mut first, mut too_large) = (*bytes, 0, 0);
+        while first < sizes.len() {
+            let (count, size) = longest_run(&sizes[first..]);
+            if count == 0 {
+                (first, too_large) = (first + 1, too_large + 1);
+                continue;
             }
-            if open.is_full(size) {
+            if open.rows() + count > BATCH_ROWS_MAX || open.bytes() + size > BATCH_BYTES_MAX {
                 full.extend(open.take());
             }
             let start = open.bytes();
-            open.upsert_encoded(key, time_us, values);
+            request.append_to(open, first..first + count, time_us);
             *bytes += open.bytes() - start;
-        });
+            first += count;
+        }
         self.bytes.fetch_add(*bytes - before, Ordering::Relaxed);
         too_large
     }
@@ -104,6 +111,15 @@ impl Buffer {
         }
         batches
     }
+}
+
+/// The number and total size of the first rows that are sure to fit an empty batch together.
+fn longest_run(sizes: &[usize]) -> (usize, usize) {
+    let totals = sizes.iter().take(BATCH_ROWS_MAX).scan(0_usize, |total, size| {
+        *total = total.saturating_add(*size);
+        Some(*total)
+    });
+    (1..).zip(totals.take_while(|total| *total <= ROW_BYTES_MAX)).last().unwrap_or((0, 0))
 }
 
 pub(super) fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {

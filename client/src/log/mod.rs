@@ -6,12 +6,14 @@
 //! |---|---|
 //! | `logger.rs` | The public handle, and the task that sends rows and follows the view's setting |
 //! | `entry.rs` | What a caller logs besides the answer |
-//! | `layout.rs` | Turns an entry into rows of the log |
+//! | `layout.rs` | Finds the source of each column of the log |
+//! | `request.rs` | Turns an answer and its entry into rows of the log |
 //! | `buffer.rs` | Holds rows up to a limit, and counts what becomes of them |
 
 mod buffer;
 pub(crate) mod entry;
 mod layout;
 pub(crate) mod logger;
+mod request;
 
 pub use buffer::LogCounts;

@@ -24,6 +24,7 @@
 //! A feature without a column keeps its stored value. A null in a column sets the feature to null.
 
 mod builder;
+mod column_builder;
 mod repack;
 mod retain;
 mod retarget;
@@ -45,6 +46,7 @@ use crate::wire::ids::FeatureGroupId;
 use crate::wire::limits::{BATCH_BYTES_MAX, BATCH_ROWS_MAX, GROUP_FEATURES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 
 pub use self::builder::{BatchSize, RowBatchBuilder};
+pub use self::column_builder::ColumnAppender;
 pub use self::retarget::Retarget;
 
 const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"SRB1");

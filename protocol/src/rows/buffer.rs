@@ -16,6 +16,7 @@ impl ReusableBuffer {
     }
 
     /// Grows by `by` bytes and returns them for writing. They may contain stale data.
+    #[inline]
     pub fn grow(&mut self, by: usize) -> &mut [u8] {
         let end = self.len + by;
         if end > self.memory.len() {

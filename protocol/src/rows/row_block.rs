@@ -73,6 +73,15 @@ pub struct BlockColumn {
 }
 crate::wire_struct!(BlockColumn { ty, offset, bit });
 
+impl BlockColumn {
+    /// The value of a variable-width column in a row of a response with this heap, or `None` if it is null.
+    #[inline]
+    pub fn variable_value<'a>(self, row: &[u8], heap: &'a [u8]) -> Option<&'a [u8]> {
+        let (start, length) = is_present(row, self.bit).then(|| reference(row, self.offset as usize))?;
+        Some(&heap[start as usize..][..length as usize])
+    }
+}
+
 /// The row layout of a block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockLayout {
@@ -610,6 +619,12 @@ impl SubResponseRows {
     #[inline]
     pub fn columns(&self) -> &[BlockColumn] {
         &self.block.columns.all
+    }
+
+    /// The bytes that the variable-width values of the rows [refer to](BlockColumn::variable_value).
+    #[inline]
+    pub fn heap(&self) -> &[u8] {
+        &self.block.body[self.block.heap_at..]
     }
 
     /// The contiguous bytes of all rows, and the size of one row.

@@ -1,11 +1,11 @@
 //! Builds batches, either row by row or from columns.
 
+use super::column_builder::{BuilderColumn, ColumnAppender};
 use super::{BATCH_FORMAT, BATCH_MAGIC, FLAG_OPS, FLAG_SEQUENCES, RowBatch, RowOp};
 use crate::model::catalog::FeatureGroup;
 use crate::rows::buffer::ReusableBuffer;
 use crate::rows::columns::RowColumns;
 use crate::rows::pool::Pool;
-use crate::values::storage::Storage;
 use crate::values::types::{FeatureType, Width};
 use crate::values::value::{Value, ValueError};
 use crate::wire::codec::Wire;
@@ -90,17 +90,6 @@ impl BatchSize {
     }
 }
 
-#[derive(Debug, Clone)]
-struct BuilderColumn {
-    feature: u16,
-    ty: FeatureType,
-    storage: Option<Storage>,
-    validity: Vec<u8>,
-    /// For variable-width types: 0, followed by the end offset of each value.
-    ends: Vec<u32>,
-    values: ReusableBuffer,
-}
-
 impl RowBatchBuilder {
     /// An empty batch for the features at these positions in `group`. The positions are sorted and deduplicated.
     pub fn new(group: &FeatureGroup, features: &[u16]) -> Self {
@@ -129,10 +118,32 @@ impl RowBatchBuilder {
         Self::of_columns(group, schema_version, columns.map(|(at, ty)| BuilderColumn::new(at, ty, None)).collect())
     }
 
-    /// Adds a row of the batch that this one is [like](Self::like).
-    pub(super) fn push_from(&mut self, batch: &RowBatch, row: usize) {
-        let event = (batch.event_time(row), batch.sequence(row));
-        self.push_encoded(batch.key(row), event, batch.op(row), |at| batch.value(at, row));
+    /// Adds the rows `row(0)` to `row(count - 1)` of a batch that this one is [like](Self::like).
+    pub(super) fn extend_from(&mut self, batch: &RowBatch, count: usize, row: impl Fn(usize) -> usize) {
+        self.extend_columns(count, |at, column| {
+            let values = batch.column(at);
+            match (values.all_fixed(batch.rows()), batch.columns()[at].ty.width()) {
+                (Some(all), Width::Fixed(4)) => column.append(|at| Some(&all.as_chunks::<4>().0[row(at)][..])),
+                (Some(all), Width::Fixed(8)) => column.append(|at| Some(&all.as_chunks::<8>().0[row(at)][..])),
+                _ => column.append(|at| values.value(row(at))),
+            }
+        });
+        for row in (0..count).map(row) {
+            self.push_row(batch.key(row), batch.event_time(row), batch.sequence(row), batch.op(row), 0);
+        }
+    }
+
+    /// Appends `count` values to each column. The caller then adds the rows' keys.
+    fn extend_columns(&mut self, count: usize, mut append: impl FnMut(usize, ColumnAppender<'_>)) {
+        let (first_row, mut variable_bytes) = (self.rows(), 0);
+        for (at, column) in self.columns.iter_mut().enumerate() {
+            let before = column.values.len();
+            append(at, ColumnAppender { column, first_row, count });
+            if column.ty.width() == Width::Variable {
+                variable_bytes += column.values.len() - before;
+            }
+        }
+        self.size.add_all(0, variable_bytes);
     }
 
     /// Adds a row whose values are already encoded.
@@ -228,6 +239,18 @@ impl RowBatchBuilder {
         self.push_encoded(key, (event_time, 0), RowOp::Upsert, |at| values[at]);
     }
 
+    /// Adds an upsert with sequence 0 for each key. `append` gets the index of each column, and must append its values.
+    /// For several rows, this is much faster than [`Self::upsert_encoded`]. Nothing is validated.
+    pub fn upsert_by_column<'k>(
+        &mut self,
+        keys: impl ExactSizeIterator<Item = &'k [u8]>,
+        event_time: i64,
+        append: impl FnMut(usize, ColumnAppender<'_>),
+    ) {
+        self.extend_columns(keys.len(), append);
+        keys.for_each(|key| self.push_row(key, event_time, 0, RowOp::Upsert, 0));
+    }
+
     /// Adds the rows at `indexes`, in that order. Nothing is validated: the caller guarantees that the columns match
     /// those of the batch and that the values can be quantized.
     pub fn extend(&mut self, rows: &RowColumns, indexes: &[u32]) {
@@ -275,6 +298,7 @@ impl RowBatchBuilder {
     }
 
     /// `variable_bytes` counts the row's variable-width values, but not its key.
+    #[inline]
     fn push_row(&mut self, key: &[u8], event_time: i64, sequence: u64, op: RowOp, variable_bytes: usize) {
         self.keys.extend_from_slice(key);
         self.size.add(key.len() + variable_bytes);
@@ -356,69 +380,6 @@ impl RowBatchBuilder {
             column.values.clear();
         }
         self.size = BatchSize::new(self.columns.iter().map(|column| column.ty));
-    }
-}
-
-impl BuilderColumn {
-    fn new(feature: u16, ty: FeatureType, storage: Option<Storage>) -> Self {
-        Self { feature, ty, storage, validity: Vec::new(), ends: vec![0], values: ReusableBuffer::default() }
-    }
-
-    /// Appends a value. Appends nothing if the value is invalid for the feature.
-    fn encode(&mut self, value: &Value) -> Result<(), ValueError> {
-        self.values.append(|bytes| {
-            let start = bytes.len();
-            value.encode(self.ty, bytes)?;
-            let fits = self.storage.map_or(Ok(()), |storage| storage.check(&bytes[start..]));
-            Ok(fits.inspect_err(|_| bytes.truncate(start))?)
-        })
-    }
-
-    fn set_valid(&mut self, row: usize, valid: bool) {
-        if row.is_multiple_of(8) {
-            self.validity.push(0);
-        }
-        self.validity[row / 8] |= u8::from(valid) << (row % 8);
-    }
-
-    /// Marks `count` rows as valid, starting at `row`.
-    fn set_all_valid(&mut self, row: usize, count: usize) {
-        let first_aligned = row.next_multiple_of(8).min(row + count);
-        (row..first_aligned).for_each(|row| self.set_valid(row, true));
-        let (full_bytes, rest) = ((row + count - first_aligned) / 8, (row + count - first_aligned) % 8);
-        self.validity.resize(self.validity.len() + full_bytes, u8::MAX);
-        if rest > 0 {
-            self.validity.push((1 << rest) - 1);
-        }
-    }
-
-    /// Appends the validity of the source rows at `indexes`, starting at `row`.
-    fn set_valid_of(&mut self, row: usize, indexes: &[u32], valid: &[bool]) {
-        let valid = |index: &u32| valid[*index as usize];
-        let first = (row.next_multiple_of(8) - row).min(indexes.len());
-        let (full_bytes, rest) = indexes[first..].as_chunks::<8>();
-        indexes[..first].iter().zip(row..).for_each(|(index, row)| self.set_valid(row, valid(index)));
-        let byte = |indexes: &[u32; 8]| (0..8).fold(0, |byte, at| byte | u8::from(valid(&indexes[at])) << at);
-        self.validity.extend(full_bytes.iter().map(byte));
-        let row = row + indexes.len() - rest.len();
-        rest.iter().zip(row..).for_each(|(index, row)| self.set_valid(row, valid(index)));
-    }
-
-    /// Removes the value of `row`, which must be the last row.
-    fn remove_last(&mut self, row: usize) {
-        let end = match self.ty.width() {
-            Width::Fixed(width) => row * width,
-            Width::Variable => {
-                self.ends.truncate(row + 1);
-                *self.ends.last().expect("the first end stays") as usize
-            }
-        };
-        self.values.truncate(end);
-        if row.is_multiple_of(8) {
-            self.validity.pop();
-        } else {
-            self.validity[row / 8] &= !(1 << (row % 8));
-        }
     }
 }
 
