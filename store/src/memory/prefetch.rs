@@ -5,7 +5,7 @@
 
 const LINE_BYTES: usize = 64;
 
-/// Prefetches the cache line at which `value` starts. It does nothing on architectures other than x86_64.
+/// Prefetches the cache line at which `value` starts. It does nothing except on x86_64 and aarch64.
 #[inline(always)]
 pub(crate) fn prefetch<T>(value: &T) {
     prefetch_at(std::ptr::from_ref(value).cast());
@@ -33,6 +33,11 @@ fn prefetch_at(address: *const u8) {
         use std::arch::x86_64::{_MM_HINT_T1, _mm_prefetch};
         _mm_prefetch::<_MM_HINT_T1>(address.cast());
     }
-    #[cfg(not(target_arch = "x86_64"))]
+    #[cfg(target_arch = "aarch64")]
+    // SAFETY: `prfm` never faults and has no observable effect, so any address is allowed. Its intrinsic is unstable.
+    unsafe {
+        std::arch::asm!("prfm pldl2keep, [{}]", in(reg) address, options(nostack, preserves_flags, readonly));
+    }
+    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
     let _ = address;
 }
