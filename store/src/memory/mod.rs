@@ -9,6 +9,7 @@
 //! | Unsafe module | Reason |
 //! |---|---|
 //! | [`words`], [`page_pool`] | Allocate zeroed memory, with huge pages where they pay off |
+//! | [`page_size`] | Asks the C library |
 //! | [`slab`] | Reaches a slot in a few instructions |
 //! | [`copy`] | Loads several words at once, with bounds that were checked in advance |
 //! | [`epoch_cell`] | Follows a pointer without a lock, which relies on the safe [`epochs`] and [`garbage`] |
@@ -24,6 +25,7 @@ pub(crate) mod epoch_cell;
 pub(crate) mod epochs;
 pub(crate) mod garbage;
 mod page_pool;
+mod page_size;
 pub(crate) mod prefetch;
 pub(crate) mod report;
 pub(crate) mod segment_addr;

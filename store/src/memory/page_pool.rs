@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use memmap2::{MmapOptions, MmapRaw};
 
-pub(super) const PAGE_BYTES: usize = 4 << 10;
-/// The size of a huge page, and the alignment of memory that should use them. An unaligned mapping gets none at its
-/// ends.
-pub(super) const HUGE_PAGE_BYTES: usize = 2 << 20;
+use super::page_size::{HUGE_PAGE_BYTES, PageSize, SMALL_PAGE_BYTES};
+
+/// The unit of all page numbers and counts in this module. A page of the system is one or more of these.
+const PAGE_BYTES: usize = SMALL_PAGE_BYTES;
 const PAGES: usize = HUGE_PAGE_BYTES / PAGE_BYTES;
 
 /// The number of written pages at which a range shared by several extents becomes a huge page. It is below 100% because
@@ -26,14 +26,16 @@ const SHARED_PAGES_MIN: usize = PAGES / 8 * 7;
 const REGION_EXTENTS: usize = 64;
 const REGION_BYTES_MAX: usize = 64 << 20;
 
-/// For each extent size, the region to allocate from and the number of extents it has handed out. Addresses affect no
+/// For each page size and extent size, the region to allocate from and the number of extents it has handed out. Addresses affect no
 /// results.
-static OPEN_REGIONS: Mutex<BTreeMap<usize, (Weak<Region>, usize)>> = Mutex::new(BTreeMap::new());
+static OPEN_REGIONS: Mutex<BTreeMap<(PageSize, usize), OpenRegion>> = Mutex::new(BTreeMap::new());
+type OpenRegion = (Weak<Region>, usize);
 
 /// A mapping that is divided into extents of one size. Each is handed out once, and the mapping is dropped with the
 /// last of them.
 struct Region {
     map: MmapRaw,
+    page_size: PageSize,
     /// The offset of the first huge page boundary.
     start: usize,
     extents: usize,
@@ -61,15 +63,6 @@ fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The system's page size, which is a multiple of 4 KiB.
-fn system_page_bytes() -> usize {
-    #[cfg(target_os = "linux")]
-    // SAFETY: `sysconf` has no preconditions.
-    return usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).expect("Linux knows it");
-    #[cfg(not(target_os = "linux"))]
-    PAGE_BYTES
-}
-
 impl Region {
     /// Adds written pages, and the extents that newly have some, to a huge page range. Returns whether it should become
     /// a huge page now.
@@ -77,15 +70,21 @@ impl Region {
         let used = &mut lock(&self.huge_pages)[huge_page];
         (used.pages, used.extents) = (used.pages + pages, used.extents + extents);
         let is_full = used.pages >= if used.extents > 1 { SHARED_PAGES_MIN } else { PAGES };
-        is_full && !std::mem::replace(&mut used.is_huge, true)
+        is_full && self.page_size.allows_huge_pages() && !std::mem::replace(&mut used.is_huge, true)
     }
 
-    fn new(extent_bytes: usize) -> Option<Self> {
+    fn new(extent_bytes: usize, page_size: PageSize) -> Option<Self> {
         let extents = (REGION_BYTES_MAX / extent_bytes).clamp(1, REGION_EXTENTS);
         let huge_pages = (extents * extent_bytes).div_ceil(HUGE_PAGE_BYTES);
         let map = MmapRaw::from(MmapOptions::new().len((huge_pages + 1) * HUGE_PAGE_BYTES).map_anon().ok()?);
         let start = map.as_mut_ptr().align_offset(HUGE_PAGE_BYTES);
-        Some(Self { map, start, extents, huge_pages: Mutex::new(vec![HugePageUsage::default(); huge_pages]) })
+        Some(Self {
+            map,
+            page_size,
+            start,
+            extents,
+            huge_pages: Mutex::new(vec![HugePageUsage::default(); huge_pages]),
+        })
     }
 
     /// Calls `madvise` and ignores errors, which only cost speed or memory.
@@ -104,15 +103,15 @@ impl Region {
 
 impl Extent {
     /// Returns `None` if the system refuses a new mapping.
-    pub fn new(bytes: usize) -> Option<Self> {
+    pub fn new(bytes: usize, page_size: PageSize) -> Option<Self> {
         // Advice applies to whole system pages, and must never reach a neighboring extent.
-        let pages = bytes.next_multiple_of(system_page_bytes()) / PAGE_BYTES;
+        let pages = page_size.round_up(bytes) / PAGE_BYTES;
         let mut open = lock(&OPEN_REGIONS);
-        let (last, allocated) = open.entry(pages * PAGE_BYTES).or_default();
+        let (last, allocated) = open.entry((page_size, pages * PAGE_BYTES)).or_default();
         let region = match last.upgrade().filter(|region| *allocated < region.extents) {
             Some(region) => region,
             None => {
-                let region = Arc::new(Region::new(pages * PAGE_BYTES)?);
+                let region = Arc::new(Region::new(pages * PAGE_BYTES, page_size)?);
                 (*last, *allocated) = (Arc::downgrade(&region), 0);
                 region
             }
@@ -125,6 +124,12 @@ impl Extent {
     pub fn first(&self) -> NonNull<u8> {
         let first = self.region.map.as_mut_ptr().wrapping_add(self.region.start + self.pages.start * PAGE_BYTES);
         NonNull::new(first).expect("a mapping has an address")
+    }
+
+    /// The memory that it takes once its first `bytes` bytes are written.
+    #[inline]
+    pub fn resident_bytes(&self, bytes: usize) -> usize {
+        self.region.page_size.round_up(bytes)
     }
 
     /// Records that the first `bytes` bytes are written or about to be. A range that becomes full is collapsed into a
@@ -159,7 +164,7 @@ impl Extent {
     /// # Safety
     /// The pages must be accessed only as atomics, because the effect is that of another thread storing zeros.
     pub unsafe fn release(&self, bytes: usize) {
-        let kept = (bytes.next_multiple_of(system_page_bytes()) / PAGE_BYTES).min(self.pages.len());
+        let kept = (self.resident_bytes(bytes) / PAGE_BYTES).min(self.pages.len());
         for (huge_page, pages, is_first) in self.by_huge_page(kept..self.written.fetch_min(kept, Ordering::Relaxed)) {
             let used = &mut lock(&self.region.huge_pages)[huge_page];
             *used = HugePageUsage {
@@ -213,7 +218,10 @@ mod tests {
 
     #[test]
     fn shared_extents_become_a_huge_page_when_nearly_full_and_a_single_one_when_full() {
-        let [first, second] = [0; 2].map(|_| Extent::new(301 * PAGE_BYTES).unwrap());
+        let Some(page_size) = PageSize::simulated().find(|size| size.allows_huge_pages()) else {
+            return println!("skipped: this system has no huge pages of 2 MiB");
+        };
+        let [first, second] = [0; 2].map(|_| Extent::new(301 * PAGE_BYTES, page_size).unwrap());
         first.mark_written(250 * PAGE_BYTES);
         second.mark_written(197 * PAGE_BYTES);
         assert_eq!(used(&first, 0), (447, 2, false));
@@ -222,10 +230,19 @@ mod tests {
         drop(second);
         assert_eq!([0, 1].map(|page| used(&first, page)), [(250, 1, false), (0, 0, false)]);
 
-        let alone = Extent::new(601 * PAGE_BYTES).unwrap();
+        let alone = Extent::new(601 * PAGE_BYTES, page_size).unwrap();
         alone.mark_written(511 * PAGE_BYTES);
         assert_eq!(used(&alone, 0), (511, 1, false));
         alone.mark_written(511 * PAGE_BYTES + 1);
         assert_eq!(used(&alone, 0), (512, 1, true));
+    }
+
+    #[test]
+    fn larger_pages_are_never_collapsed_into_huge_ones() {
+        for page_size in PageSize::simulated() {
+            let extent = Extent::new(701 * PAGE_BYTES, page_size).unwrap();
+            extent.mark_written(usize::MAX);
+            assert_eq!(used(&extent, 0), (512, 1, page_size.allows_huge_pages()), "{page_size:?}");
+        }
     }
 }

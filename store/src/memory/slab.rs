@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::AtomicPtr;
 
 use super::copy;
-use super::page_pool::HUGE_PAGE_BYTES;
+use super::page_size::HUGE_PAGE_BYTES;
 use super::prefetch::{prefetch, prefetch_all};
 use super::sync::{AtomicU64, Ordering};
 use super::words::Words;

@@ -5,7 +5,8 @@ use std::ptr::NonNull;
 
 use memmap2::{MmapMut, MmapOptions};
 
-use super::page_pool::{Extent, HUGE_PAGE_BYTES, PAGE_BYTES};
+use super::page_pool::Extent;
+use super::page_size::{HUGE_PAGE_BYTES, PageSize};
 use super::sync::AtomicU64;
 
 /// Allocations of at least this size are mapped instead of taken from the heap, so that unwritten pages take no memory.
@@ -45,11 +46,15 @@ impl Words {
     /// KiB pages, every random row access in a table of gigabytes misses the TLB, which 2 MiB pages avoid. Up to one
     /// huge page is wasted after the last written word.
     pub fn zeroed(count: usize, huge_bytes_min: usize) -> Self {
+        Self::in_pages(PageSize::of_system(), count, huge_bytes_min)
+    }
+
+    fn in_pages(page_size: PageSize, count: usize, huge_bytes_min: usize) -> Self {
         let bytes = count * WORD_BYTES;
         let mapped = match bytes {
             _ if bytes < MAPPED_BYTES_MIN => None,
-            _ if cfg!(target_os = "linux") && bytes >= huge_bytes_min => Self::huge(count),
-            _ => Extent::new(bytes).map(|extent| Self {
+            _ if page_size.allows_huge_pages() && bytes >= huge_bytes_min => Self::huge(count),
+            _ => Extent::new(bytes, page_size).map(|extent| Self {
                 first: extent.first().cast(),
                 count,
                 memory: Memory::Extent(extent),
@@ -96,7 +101,7 @@ impl Words {
     pub fn bytes(&self, written: usize) -> usize {
         match &self.memory {
             Memory::Heap(words) => words.len() * WORD_BYTES,
-            Memory::Extent(_) => (written.min(self.count) * WORD_BYTES).next_multiple_of(PAGE_BYTES),
+            Memory::Extent(extent) => extent.resident_bytes(written.min(self.count) * WORD_BYTES),
             Memory::Huge { .. } => (written.min(self.count) * WORD_BYTES).next_multiple_of(HUGE_PAGE_BYTES),
         }
     }
@@ -159,20 +164,25 @@ mod tests {
 
     const HUGE_BYTES_MIN: usize = 4 << 20;
 
+    /// Each of these counts with each page size.
+    fn cases(counts: &[usize]) -> impl Iterator<Item = (PageSize, usize)> {
+        PageSize::simulated().flat_map(move |size| counts.iter().map(move |count| (size, *count)))
+    }
+
     #[test]
     fn words_of_every_kind_are_aligned_zeroed_and_writable() {
         let (mapped, huge) = (MAPPED_BYTES_MIN / 8, HUGE_BYTES_MIN / 8);
-        for count in [0, 1, 7, 8, 1_000, mapped - 1, mapped, mapped + 1, huge - 1, huge, huge + 1] {
-            let words = Words::zeroed(count, HUGE_BYTES_MIN);
+        for (size, count) in cases(&[0, 1, 7, 8, 1_000, mapped - 1, mapped, mapped + 1, huge - 1, huge, huge + 1]) {
+            let words = Words::in_pages(size, count, HUGE_BYTES_MIN);
             assert_eq!(words.len(), count);
             assert_eq!(matches!(words.memory, Memory::Heap(_)), count < mapped);
             let alignment = match words.memory {
                 Memory::Heap(_) => LINE_BYTES,
-                Memory::Extent(_) => PAGE_BYTES,
+                Memory::Extent(_) => size.round_up(1),
                 Memory::Huge { .. } => HUGE_PAGE_BYTES,
             };
-            assert_eq!(alignment == HUGE_PAGE_BYTES, count >= huge && cfg!(target_os = "linux"));
-            assert!(words.as_ptr().addr().is_multiple_of(alignment), "{count} words");
+            assert_eq!(alignment == HUGE_PAGE_BYTES, count >= huge && size.allows_huge_pages());
+            assert!(words.as_ptr().addr().is_multiple_of(alignment), "{count} words, {size:?}");
             assert!(words.iter().all(|word| word.load(Ordering::Relaxed) == 0));
             for at in [0, count / 2, count.saturating_sub(1)].into_iter().filter(|at| *at < count) {
                 words[at].store(!0, Ordering::Relaxed);
@@ -182,46 +192,46 @@ mod tests {
     }
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn a_mapping_is_counted_by_written_pages_and_the_heap_in_full() {
-        let page = PAGE_BYTES / 8;
-        let mapped = Words::zeroed(MAPPED_BYTES_MIN / 8 + 1, HUGE_BYTES_MIN);
-        let cases = [(0, 0), (1, 1), (page, 1), (page + 1, 2), (usize::MAX, MAPPED_BYTES_MIN / PAGE_BYTES + 1)];
-        cases.iter().for_each(|&(words, pages)| assert_eq!(mapped.bytes(words), pages * PAGE_BYTES, "{words} words"));
-        let huge = Words::zeroed(HUGE_BYTES_MIN / 8 + 1, HUGE_BYTES_MIN);
-        let page = HUGE_PAGE_BYTES / 8;
-        let cases = [(0, 0), (1, 1), (page, 1), (page + 1, 2), (usize::MAX, HUGE_BYTES_MIN / HUGE_PAGE_BYTES + 1)];
-        cases
-            .iter()
-            .for_each(|&(words, pages)| assert_eq!(huge.bytes(words), pages * HUGE_PAGE_BYTES, "{words} words"));
+        for (size, count) in cases(&[MAPPED_BYTES_MIN / 8, HUGE_BYTES_MIN / 8]) {
+            let mapped = Words::in_pages(size, count + 1, HUGE_BYTES_MIN);
+            let page_bytes = if let Memory::Huge { .. } = mapped.memory { HUGE_PAGE_BYTES } else { size.round_up(1) };
+            let page = page_bytes / 8;
+            for (words, pages) in [(0, 0), (1, 1), (page, 1), (page + 1, 2), (usize::MAX, count / page + 1)] {
+                assert_eq!(mapped.bytes(words), pages * page_bytes, "{words} of {count} words, {size:?}");
+            }
+        }
         let heap = Words::zeroed(10, HUGE_BYTES_MIN);
         assert_eq!([0, 10].map(|words| heap.bytes(words)), [10 * 8 + LINE_BYTES - 8; 2]);
     }
 
     #[test]
-    fn words_that_share_huge_pages_are_unaffected_by_their_neighbors() {
-        let count = MAPPED_BYTES_MIN / 8 + 3_001;
-        let mut all: Vec<_> = (1..=70).map(|number| (number, Words::zeroed(count, HUGE_BYTES_MIN))).collect();
-        for (number, words) in &all {
-            assert!(words.iter().all(|word| word.swap(*number, Ordering::Relaxed) == 0));
-            words.mark_written(count);
+    fn words_that_share_a_mapping_are_unaffected_by_their_neighbors() {
+        for (size, count) in cases(&[MAPPED_BYTES_MIN / 8 + 3_001]) {
+            let mut all = Vec::from_iter((1..=70).map(|number| (number, Words::in_pages(size, count, HUGE_BYTES_MIN))));
+            for (number, words) in &all {
+                assert!(words.iter().all(|word| word.swap(*number, Ordering::Relaxed) == 0));
+                words.mark_written(count);
+            }
+            all.retain(|(number, _)| number % 3 != 0);
+            all.extract_if(.., |(number, _)| *number % 3 == 1).for_each(|(_, words)| words.release(7));
+            for (number, words) in &all {
+                assert!(words.iter().all(|word| word.load(Ordering::Relaxed) == *number), "{size:?}");
+            }
         }
-        all.retain(|(number, _)| number % 3 != 0);
-        all.extract_if(.., |(number, _)| *number % 3 == 1).for_each(|(_, words)| words.release(7));
-        assert!(all.iter().all(|(number, words)| words.iter().all(|word| word.load(Ordering::Relaxed) == *number)));
     }
 
     #[test]
     #[cfg(target_os = "linux")]
     fn released_pages_are_zero_and_earlier_ones_are_unchanged() {
-        for count in [1_000, MAPPED_BYTES_MIN / 8, HUGE_BYTES_MIN / 8, 2 * HUGE_BYTES_MIN / 8 + 5] {
-            let words = Words::zeroed(count, HUGE_BYTES_MIN);
+        for (size, count) in cases(&[1_000, MAPPED_BYTES_MIN / 8, HUGE_BYTES_MIN / 8, 2 * HUGE_BYTES_MIN / 8 + 5]) {
+            let words = Words::in_pages(size, count, HUGE_BYTES_MIN);
             words.iter().for_each(|word| word.store(!0, Ordering::Relaxed));
             let kept = count / 3;
             words.release(kept);
             let end = (words.bytes(kept) / 8).min(count);
-            assert!(words[..end].iter().all(|word| word.load(Ordering::Relaxed) == !0));
-            assert!(words[end..].iter().all(|word| word.load(Ordering::Relaxed) == 0));
+            assert!(words[..end].iter().all(|word| word.load(Ordering::Relaxed) == !0), "{count} words, {size:?}");
+            assert!(words[end..].iter().all(|word| word.load(Ordering::Relaxed) == 0), "{count} words, {size:?}");
             assert_eq!(end == count, matches!(words.memory, Memory::Heap(_)));
             words[count - 1].store(7, Ordering::Relaxed);
             assert_eq!(words[count - 1].load(Ordering::Relaxed), 7, "they are there to be written");

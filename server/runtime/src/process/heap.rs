@@ -59,6 +59,11 @@ pub fn begin_in_small_pages() {
     if let Some(initial) = initial {
         INITIAL_MAPPING.get_or_init(|| initial).keep_pages_small();
     }
+    // With pages of 16 or 64 KiB, a huge page has 32 or 512 MiB. That is too much for any part of the process.
+    #[cfg(target_os = "linux")]
+    if rustix::param::page_size() > 4 << 10 {
+        let _best_effort = rustix::thread::disable_transparent_huge_pages(true);
+    }
 }
 
 /// Adapts the heap to the memory usage of a node.
