@@ -153,6 +153,23 @@ fn a_sum_is_null_while_it_overflows() {
 }
 
 #[test]
+fn sums_that_overflow_in_opposite_directions_combine_to_the_same_bits_on_every_processor() {
+    let group = group(T::Float64, &[Function::Sum]);
+    let layout = layout(&group);
+    let [mut state, other] = [f64::MAX, f64::MIN].map(|value| {
+        let mut state = State::new(&layout);
+        add(&mut state, &group, [0, 1].map(|at| (at, Value::Float64(value))));
+        state
+    });
+    let has_nan = |state: &State<'_>| state.bytes().as_chunks().0.contains(&0xfff8_0000_0000_0000_u64.to_le_bytes());
+    state.combine(&other, 0);
+    assert!(has_nan(&state));
+    add(&mut state, &group, [(2, Value::Float64(1.0))]);
+    assert!(has_nan(&state));
+    assert_eq!(layout.values(&group.features, state.bytes(), 0), [None]);
+}
+
+#[test]
 fn the_state_reaches_its_bound_and_stays_there() {
     let group = group(T::String, &[Function::Count, Function::Last(3), Function::Distinct(4)]);
     let layout = layout(&group);

@@ -6,6 +6,9 @@ use crate::wire::ids::FeatureGroupId;
 /// The stream of the mark that such a key has. Its offset is the ID of the generation.
 const AWAITS_RESTORE: u64 = u64::MAX;
 
+/// The sum of opposite infinities. It is the NaN that x86-64 computes; that of arm64 has no sign.
+const UNDEFINED_SUM: u64 = 0xfff8_0000_0000_0000;
+
 impl State<'_> {
     /// Marks a new state as one that lacks the events of its restored row.
     pub fn await_restore(&mut self, generation: FeatureGroupId) {
@@ -59,10 +62,15 @@ impl Accumulator {
             Operation::Count => ours.wrapping_add(theirs),
             Operation::IntegerSum if [ours, theirs].contains(&OVERFLOW) => OVERFLOW,
             Operation::IntegerSum => ours.checked_add(theirs).unwrap_or(OVERFLOW),
-            Operation::FloatSum => (f64::from_bits(ours as u64) + f64::from_bits(theirs as u64)).to_bits().into(),
+            Operation::FloatSum => add_sums(f64::from_bits(ours as u64), f64::from_bits(theirs as u64)).into(),
             Operation::Min => ours.min(theirs),
             Operation::Max => ours.max(theirs),
             Operation::Moments => unreachable!("they are merged above"),
         });
     }
+}
+
+/// Returns bits that are the same on every processor, even if both sums have overflowed.
+fn add_sums(ours: f64, theirs: f64) -> u64 {
+    if ours.is_infinite() && ours == -theirs { UNDEFINED_SUM } else { (ours + theirs).to_bits() }
 }
