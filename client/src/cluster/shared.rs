@@ -243,12 +243,12 @@ impl<T: Transport> Shared<T> {
 
     /// The newest map version that this client has, or has seen in a response.
     pub(crate) fn newest_seen(&self) -> MapVersion {
-        self.routes.borrow().map().version.max(MapVersion(self.map_seen.load(Ordering::Relaxed)))
+        self.routes.borrow().map().version.max(MapVersion(self.map_seen.load(Ordering::Acquire)))
     }
 
     /// Waits until the client has the map of the newest version that it has seen.
     pub(crate) async fn wait_for_seen_map(&self, limit: Duration) {
-        let known = self.map_seen.load(Ordering::Relaxed);
+        let known = self.map_seen.load(Ordering::Acquire);
         self.wait_for_map(limit, |routes| routes.map().version.0 >= known).await;
     }
 
@@ -305,7 +305,7 @@ impl<T: Transport> Shared<T> {
         let request_id = self.next_request.fetch_add(1, Ordering::Relaxed);
         // Send the newest version seen. A node with an older map then waits for that version, instead of reporting a
         // new definition as missing.
-        let known = MapVersion(map_version.0.max(self.map_seen.load(Ordering::Relaxed)));
+        let known = MapVersion(map_version.0.max(self.map_seen.load(Ordering::Acquire)));
         let params = RequestParams { kind, request_id, cluster: self.cluster, map_version: known, remaining };
         // A read is sent even if a rollback has invalidated its handle, and is checked afterwards. The response shows
         // when the caller can look up the name again.
@@ -367,7 +367,8 @@ impl<T: Transport> Shared<T> {
     /// Records a committed map version. Later requests make nodes with an older map wait for it, and the background
     /// task in `housekeeper.rs` fetches the map.
     pub(crate) fn observe_version(&self, version: MapVersion) {
-        self.map_seen.fetch_max(version.0, Ordering::Relaxed);
+        // Release: a request that sends a version from after a rollback must also see that its handle is outdated.
+        self.map_seen.fetch_max(version.0, Ordering::Release);
         self.want_map(version);
     }
 
@@ -421,7 +422,7 @@ impl<T: Transport> Shared<T> {
 
     /// Adopts the map of a cluster that was rebuilt or rolled back, whatever its version.
     pub(crate) fn replace_map(&self, map: ClusterMap) {
-        self.map_seen.store(0, Ordering::Relaxed);
+        self.map_seen.store(0, Ordering::Release);
         self.map_wanted.store(0, Ordering::Relaxed);
         self.version_sync_paused_until.store(0, Ordering::Relaxed);
         self.nodes().peers.retain(|node| map.node(node).is_some());

@@ -187,7 +187,7 @@ impl<T: Transport> Logger<T> {
 
 impl<T: Transport> Drop for Logger<T> {
     fn drop(&mut self) {
-        self.0.is_closed.store(true, Ordering::Relaxed);
+        self.0.is_closed.store(true, Ordering::Release);
         self.0.has_rows.notify_one();
     }
 }
@@ -257,7 +257,7 @@ impl<T: Transport> Shared<T> {
     async fn run(self: Arc<Self>) {
         let send = async {
             let (mut warned_at, mut reported) = (None::<BootTime>, 0);
-            while !self.is_closed.load(Ordering::Relaxed) {
+            while !self.is_closed.load(Ordering::Acquire) {
                 let is_busy = self.sent_bytes.load(Ordering::Relaxed) > 0;
                 _ = stoa_env::timeout(if is_busy { LINGER / 2 } else { LINGER }, self.has_rows.notified()).await;
                 self.send().await;
@@ -296,8 +296,9 @@ impl<T: Transport> Shared<T> {
         self.sent_bytes.store(targets.iter().map(|target| target.writer.buffered_bytes()).sum(), Ordering::Relaxed);
         drop(targets);
         let mut targets = lock(&self.targets);
-        if let [oldest, _, ..] = &targets[..]
-            && Arc::strong_count(oldest) == 1
+        // Unlike `strong_count`, `get_mut` synchronizes with the last caller that has added rows.
+        if let [oldest, _, ..] = &mut targets[..]
+            && let Some(oldest) = Arc::get_mut(oldest)
             && oldest.buffer.bytes() + oldest.writer.buffered_bytes() == 0
         {
             targets.remove(0).count_failed(&self.counters);

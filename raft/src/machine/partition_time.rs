@@ -7,6 +7,9 @@
 //! Only a rewind of the log's time decreases it. If a timestamp is behind the local estimate, either it was delayed or
 //! the local clock runs fast. The estimate is then kept, minus the most that the clock can have gained since the
 //! previous timestamp ([`RaftTiming::clock_drift_ppm`]).
+//!
+//! The time is published with release and read with acquire, so a reader that sees a timestamp also sees the rows of its
+//! command. It would otherwise expire a row that the command has renewed.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
@@ -70,24 +73,24 @@ impl PartitionTime {
         let drift_us =
             elapsed_us.saturating_mul(self.drift_ppm.load(Ordering::Relaxed)).saturating_add(999_999) / 1_000_000;
         let estimate = if offset == UNKNOWN { UNKNOWN } else { offset.saturating_sub(drift_us) };
-        self.offset.store(stamp_us.saturating_sub(now_us).max(estimate), Ordering::Relaxed);
+        self.offset.store(stamp_us.saturating_sub(now_us).max(estimate), Ordering::Release);
         self.advanced_at.store(now_us, Ordering::Relaxed);
         if self.rewound.load(Ordering::Relaxed) {
             // A read that raced with the rewind may have put the old time back.
-            self.returned_max.fetch_min(stamp_us.max(offset.saturating_add(now_us)), Ordering::Relaxed);
+            self.returned_max.fetch_min(stamp_us.max(offset.saturating_add(now_us)), Ordering::AcqRel);
         }
     }
 
     /// Records that the log's time was set back to `stamp_us`.
     pub fn rewind(&self, stamp_us: i64, now: BootTime) {
         self.rewound.store(true, Ordering::Relaxed);
-        self.offset.store(stamp_us.saturating_sub(micros(now)), Ordering::Relaxed);
+        self.offset.store(stamp_us.saturating_sub(micros(now)), Ordering::Release);
         self.advance(stamp_us, now);
     }
 
     /// Whether a timestamp would make the partition time leap far ahead of this replica's estimate.
     pub fn would_leap(&self, stamp_us: i64, now: BootTime) -> bool {
-        let offset = self.offset.load(Ordering::Relaxed);
+        let offset = self.offset.load(Ordering::Acquire);
         offset != UNKNOWN && stamp_us.saturating_sub(micros(now)).saturating_sub(offset) > LEAP_US_MIN
     }
 
@@ -109,12 +112,12 @@ impl PartitionTime {
 
     /// The partition time at `now`, or `i64::MIN` before the first timestamp.
     pub fn now_us(&self, now: BootTime) -> i64 {
-        let offset = self.offset.load(Ordering::Relaxed);
+        let offset = self.offset.load(Ordering::Acquire);
         if offset == UNKNOWN {
             return UNKNOWN;
         }
         let time = offset.saturating_add(micros(now));
-        self.returned_max.fetch_max(time, Ordering::Relaxed).max(time)
+        self.returned_max.fetch_max(time, Ordering::AcqRel).max(time)
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{Ordering, fence};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -95,6 +96,8 @@ impl Replica {
         while Arc::strong_count(&self.builds) > 1 {
             stoa_env::sleep(IDLE_POLL).await;
         }
+        // The count is a relaxed load. This makes the last actions of the other holders visible.
+        fence(Ordering::Acquire);
         // A failed log stops the node.
         if let Err(error) = self.log.sync().await {
             tracing::warn!(partition = self.partition().0, %error, "cannot sync the log of a stopped replica");

@@ -17,8 +17,7 @@
 //!   word that is overwritten too early in only that way is caught by its access check.
 //! - It remembers the last seven values of an atomic. No atomic here is stored more often while threads run.
 //! - The `Arc`s, a slab's segment pointers and the `Mutex` for orphaned memory come from std, and synchronize in ways
-//!   that loom does not see. The models thus show that publishing a row number is enough to make the row readable. They
-//!   do not check the end of a snapshot, which the writer detects from an `Arc` count.
+//!   that loom does not see. The models thus show that publishing a row number is enough to make the row readable.
 //!
 //! In this build, there are two reader slots, a slab starts with two rows, and an index segment is one line of at most
 //! seven entries.
@@ -42,6 +41,7 @@ use crate::memory::garbage::{Garbage, GarbageQueue, RetiredMemory};
 use crate::memory::segment_addr::SegmentAddr;
 use crate::memory::slab::Slab;
 use crate::memory::sync::{Ordering, prepare_fences};
+use crate::table::context::WriteContext;
 
 mod partition;
 
@@ -175,6 +175,26 @@ fn retired_memory_is_not_dropped_with_the_writer_while_a_reader_holds_it() {
         drop(garbage);
         reader.join().unwrap();
         drop(epochs);
+    });
+}
+
+#[test]
+fn a_snapshot_has_finished_reading_when_the_writer_sees_its_end() {
+    explore(None, || {
+        let mut context = WriteContext::new(0, Epochs::new().1);
+        let (token, segment) = (context.begin_snapshot(), Arc::new(AccessCheck::new()));
+        let snapshot = thread::spawn({
+            let segment = segment.clone();
+            move || {
+                segment.read();
+                drop(token);
+            }
+        });
+        context.refresh_snapshots();
+        if !context.has_snapshots() {
+            segment.write();
+        }
+        snapshot.join().unwrap();
     });
 }
 

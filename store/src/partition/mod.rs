@@ -613,7 +613,8 @@ impl Partition {
         self.shared.opened.store(self.repartition.opened.unwrap_or_default().0, Ordering::Release);
         self.shared.needs_compaction.store(self.needs_compaction(), Ordering::Relaxed);
         self.shared.logical_bytes.store(memory.logical_bytes, Ordering::Relaxed);
-        self.shared.time_us.store(self.time_us, Ordering::Relaxed);
+        // Release: a reader that expires rows by this time also sees the writes that have renewed them.
+        self.shared.time_us.store(self.time_us, Ordering::Release);
         // Release: a reader that sees this index also sees all rows written up to it.
         self.shared.applied.store(self.applied.0, Ordering::Release);
     }

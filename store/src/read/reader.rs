@@ -118,7 +118,7 @@ impl PartitionReader {
     /// The partition time: the largest timestamp in the log so far, in microseconds since 1970, or `i64::MIN` before
     /// the first. It is only as recent as the last command, so the node may have to advance it.
     pub fn time_us(&self) -> i64 {
-        self.shared.time_us.load(Ordering::Relaxed)
+        self.shared.time_us.load(Ordering::Acquire)
     }
 
     /// Counts what a sweep at `time_us` would remove, starting at `first_hash`, until at least `rows_max` rows have

@@ -20,6 +20,7 @@ use crate::format::error::RestoreError;
 use crate::memory::epochs::OwnedGuard;
 use crate::partition::Partition;
 use crate::table::Table;
+use crate::table::context::SnapshotToken;
 
 /// The maximum size of the rows in one command, unless a single row is larger. They take about 1 ms to encode and 2 ms
 /// to apply.
@@ -49,7 +50,7 @@ pub struct Export {
     targets: Vec<RangeInclusive<u64>>,
     groups: VecDeque<GroupRows>,
     _guard: OwnedGuard,
-    _token: Arc<()>,
+    _token: SnapshotToken,
 }
 
 struct GroupRows {

@@ -2,7 +2,6 @@
 //! continue.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use stoa_protocol::Wire;
@@ -14,6 +13,7 @@ use crate::format::header::put_header;
 use crate::format::trailer::{SnapshotBase, Trailer};
 use crate::memory::epochs::OwnedGuard;
 use crate::partition::Partition;
+use crate::table::context::SnapshotToken;
 
 /// One item of a [`SnapshotSource`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub struct SnapshotSource {
     trailer: Option<Trailer>,
     _guard: OwnedGuard,
     /// While this lives, index segments are copied on write.
-    _token: Option<Arc<()>>,
+    _token: Option<SnapshotToken>,
 }
 
 impl Partition {

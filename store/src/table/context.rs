@@ -1,12 +1,13 @@
 //! The write-side state that all tables of a partition share: the arena, the garbage queue and the snapshots in
 //! progress.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex};
 
 use stoa_planted::planted;
 
 use crate::memory::arena::{ArenaRef, ArenaWriter};
 use crate::memory::garbage::{Garbage, GarbageQueue};
+use crate::memory::sync::{AtomicBool, Ordering};
 
 pub(crate) struct WriteContext {
     pub arena: ArenaWriter,
@@ -27,8 +28,20 @@ pub(crate) struct WriteContext {
 #[derive(Default)]
 struct Snapshots {
     begun: u64,
-    /// The snapshots that may still be in progress, with their numbers.
-    live: Vec<(u64, Weak<()>)>,
+    /// The snapshots that may still be in progress, with their numbers and whether they have ended.
+    live: Vec<(u64, Arc<AtomicBool>)>,
+}
+
+/// Keeps the writer from changing the index segments that a snapshot reads, until it is dropped.
+pub(crate) struct SnapshotToken {
+    has_ended: Arc<AtomicBool>,
+}
+
+impl Drop for SnapshotToken {
+    fn drop(&mut self) {
+        // Release: the snapshot's reads happen before the writer changes its segments in place.
+        self.has_ended.store(true, Ordering::Release);
+    }
 }
 
 impl WriteContext {
@@ -61,19 +74,19 @@ impl WriteContext {
     }
 
     /// Registers a new snapshot, which ends when the returned token is dropped.
-    pub fn begin_snapshot(&self) -> Arc<()> {
-        let token = Arc::new(());
+    pub fn begin_snapshot(&self) -> SnapshotToken {
+        let has_ended = Arc::new(AtomicBool::new(false));
         let mut snapshots = self.snapshots.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         snapshots.begun += 1;
         let number = snapshots.begun;
-        snapshots.live.push((number, Arc::downgrade(&token)));
-        token
+        snapshots.live.push((number, has_ended.clone()));
+        SnapshotToken { has_ended }
     }
 
     /// Detects snapshots that have started or ended. It runs before each command.
     pub fn refresh_snapshots(&mut self) {
         let snapshots = self.snapshots.get_mut().unwrap_or_else(|poisoned| poisoned.into_inner());
-        snapshots.live.retain(|(_, token)| token.strong_count() > 0);
+        snapshots.live.retain(|(_, has_ended)| !has_ended.load(Ordering::Acquire));
         self.generation = snapshots.begun;
         self.shared_before = snapshots.live.last().map_or(0, |(number, _)| *number);
     }

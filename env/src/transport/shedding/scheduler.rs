@@ -175,7 +175,8 @@ impl<S: Fn() -> ReadSource> ScheduledRead<'_, S> {
                 FuturesUnordered::from_iter([tokio::task::yield_now()]).next().await;
                 started = clock.boot();
                 on_wait(started.since(self.since));
-                wakeup.get_or_insert_default().is_due.store(false, Ordering::SeqCst);
+                // A swap, so that the poll below sees the cause of any wakeup that this discards.
+                wakeup.get_or_insert_default().is_due.swap(false, Ordering::SeqCst);
             }
             let polled = poll_fn(|context| {
                 Poll::Ready(match &wakeup {
@@ -228,7 +229,7 @@ impl Wakeup {
 
 impl Wake for Wakeup {
     fn wake(self: Arc<Self>) {
-        self.is_due.store(true, Ordering::SeqCst);
+        self.is_due.swap(true, Ordering::SeqCst);
         self.task.wake();
     }
 }
