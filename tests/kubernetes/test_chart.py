@@ -34,6 +34,7 @@ REFUSALS = {
     "config: {capacity: {keys_per_s: 1, keys_per_core_per_s: 1}}": "config.capacity: set either",
     "node: {extraEnv: [{name: POD_IP}]}": "node.extraEnv: the name POD_IP",
     "clusterId: abc": "clusterId",
+    "{image: {architecture: arm64}, nodeSelector: {kubernetes.io/arch: amd64}}": "image.architecture: arm64, but",
     "backup: {enabled: true}": "backup.destination:",
     "archiver: {enabled: true, destination: /ab, extraVolumeMounts: [{name: a, mountPath: /a}]}": "archiver.dest",
     "ingress: {enabled: true}": "ingress.host:",
@@ -220,6 +221,18 @@ def test_each_zone_has_a_service_that_its_certificates_cover():
 def test_the_service_prefers_the_callers_zone_where_kubernetes_can(version, values, expected):
     service = render("--kube-version", version, values=values)["Service/stoa"]
     assert service["spec"].get("trafficDistribution") == expected
+
+
+def test_every_pod_runs_on_any_architecture_or_on_that_of_the_image():
+    def selectors(values):
+        objects = render("-f", VARIANTS["all"], values=values).values()
+        workloads = [one for one in objects if one["kind"] in ("StatefulSet", "Deployment", "Job", "CronJob")]
+        return [pod(one["spec"].get("jobTemplate", one)).get("nodeSelector", {}) for one in workloads]
+
+    anywhere = selectors("{}")
+    assert len(anywhere) > 6 and not any("kubernetes.io/arch" in one for one in anywhere)
+    pinned = [one | {"kubernetes.io/arch": "arm64"} for one in anywhere]
+    assert selectors("image: {architecture: arm64}") == pinned
 
 
 def test_a_cloud_zone_name_pins_its_zone():

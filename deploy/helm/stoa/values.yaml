@@ -3,6 +3,8 @@ image:
   repository: stoa
   # Default: the chart's appVersion. May end in @sha256:DIGEST.
   tag: ""
+  # amd64 or arm64: keeps all pods on such machines. Set it in a mixed cluster, unless the image has both architectures.
+  architecture: ""
   pullPolicy: IfNotPresent
   # Names of Secrets.
   pullSecrets: []

@@ -18,7 +18,15 @@ labels, image, security settings, logging and the extension points under .Values
 {{- include "stoa.extend" (list $container "volumeMounts" "mountPath" (print $component ".extraVolumeMounts") $values.extraVolumeMounts) -}}
 {{- include "stoa.extend" (list $pod.spec "volumes" "name" (print $component ".extraVolumes") $values.extraVolumes) -}}
 {{- $_ = set $pod.spec "containers" (list $container) -}}
-{{- mergeOverwrite (include "stoa.podDefaults" (list $root $component) | fromYaml) $pod | toYaml -}}
+{{- $pod = mergeOverwrite (include "stoa.podDefaults" (list $root $component) | fromYaml) $pod -}}
+{{- with $root.Values.image.architecture -}}
+  {{- $selector := merge dict ($pod.spec.nodeSelector | default dict) (dict "kubernetes.io/arch" .) -}}
+  {{- if ne (get $selector "kubernetes.io/arch") . -}}
+    {{- fail (printf "image.architecture: %s, but a nodeSelector of the %s pods requires %s" . $component (get $selector "kubernetes.io/arch")) -}}
+  {{- end -}}
+  {{- $_ = set $pod.spec "nodeSelector" $selector -}}
+{{- end -}}
+{{- toYaml $pod -}}
 {{- end }}
 
 {{/* Takes (list OBJECT FIELD KEY VALUES-PATH ITEMS), and appends ITEMS to the list OBJECT.FIELD, in which KEY is unique. */}}
