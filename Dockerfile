@@ -1,6 +1,7 @@
 # One image for nodes, the Kubernetes controller, backups, the archiver and Kafka workers. Needs BuildKit or Buildah.
 #   From source:    docker build --tag REGISTRY/stoa:0.1.0 --build-arg STOA_COMMIT=$(git rev-parse --short=9 HEAD) .
 #   From a release: docker build --tag REGISTRY/stoa:0.1.0 --build-context packages=target/packages .
+# For both architectures, add --platform linux/amd64,linux/arm64. The packages must then include those of both.
 
 FROM docker.io/library/rust:1.95-bookworm AS rust
 
@@ -21,8 +22,9 @@ COPY --from=build /src/target/packages /
 FROM docker.io/library/python:3.11-slim-bookworm AS runtime
 # The native `stoa` replaces the Python package's launcher.
 RUN --mount=type=bind,from=packages,target=/mnt \
-    pip install --no-cache-dir --only-binary :all: --constraint /mnt/constraints.txt "$(ls /mnt/stoa-*.whl)[offline]" \
-    && tar --extract --file /mnt/stoa-*-linux-*.tar.gz --directory /tmp \
+    pip install --no-cache-dir --only-binary :all: --constraint /mnt/constraints.txt \
+      "$(ls /mnt/stoa-*_"$(uname -m)".whl)[offline]" \
+    && tar --extract --file /mnt/stoa-*-linux-"$(uname -m)".tar.gz --directory /tmp \
     && cd /tmp/stoa-* \
     && install ./stoa ./stoa-ingest ./stoa-controller /usr/local/bin \
     && install -D --mode 644 LICENSE /usr/share/doc/stoa/copyright \

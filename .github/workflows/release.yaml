@@ -1,4 +1,5 @@
-# Builds and tests the release artifacts of a version tag, and attaches them to the workflow run. Publishes nothing.
+# Builds and tests the release artifacts of a version tag on each architecture, and attaches them to the workflow run.
+# Publishes nothing.
 name: Release
 
 on:
@@ -9,8 +10,15 @@ permissions:
   contents: read
 
 jobs:
-  release:
-    runs-on: ubuntu-24.04
+  build:
+    name: ${{ matrix.architecture }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {architecture: x86_64, runner: ubuntu-24.04}
+          - {architecture: aarch64, runner: ubuntu-24.04-arm}
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 180
     container:
       # Debian 12 determines the oldest glibc that the artifacts run on.
@@ -35,6 +43,25 @@ jobs:
           STOA_RELEASE_TAG: ${{ github.ref_name }}
       - uses: actions/upload-artifact@v6
         with:
-          name: stoa-${{ github.ref_name }}
+          name: packages-${{ matrix.architecture }}
           path: target/packages
+          if-no-files-found: error
+
+  combine:
+    needs: build
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v6
+        with:
+          pattern: packages-*
+          path: ${{ runner.temp }}/packages
+      - name: Combine the architectures
+        run: sudo deploy/packaging/combine "$RUNNER_TEMP"/packages/*
+      - uses: actions/upload-artifact@v6
+        with:
+          name: stoa-${{ github.ref_name }}
+          path: target/combined
           if-no-files-found: error

@@ -15,6 +15,8 @@ Crate = dict[str, Any]
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 SHIPPED = {"Cargo.toml": ["stoa", "stoa-controller", "stoa-python"], "connectors/kafka/Cargo.toml": ["stoa-ingest"]}
+# One list of licenses serves the releases of both architectures.
+TARGETS = ["x86_64-unknown-linux-gnu", "aarch64-unknown-linux-gnu"]
 ACCEPTED = {
     "Apache-2.0",
     "BSD-2-Clause",
@@ -62,9 +64,11 @@ def linked_crates(manifest: str, names: list[str]) -> list[Crate]:
         command = ["cargo", *arguments, "--quiet", "--locked", "--manifest-path", manifest]
         return subprocess.check_output(command, cwd=REPOSITORY, text=True)
 
-    tree = cargo("tree", "--edges=normal,no-proc-macro", "--prefix=none", *(f"--package={name}" for name in names))
+    selection = [*(f"--package={name}" for name in names), *(f"--target={target}" for target in TARGETS)]
+    tree = cargo("tree", "--edges=normal,no-proc-macro", "--prefix=none", *selection)
     linked = set(re.findall(r"^(\S+) v(\S+)", tree, re.MULTILINE))
-    crates = json.loads(cargo("metadata", "--format-version=1", "--filter-platform=host-tuple"))["packages"]
+    platforms = (f"--filter-platform={target}" for target in TARGETS)
+    crates = json.loads(cargo("metadata", "--format-version=1", *platforms))["packages"]
     # A build dependency such as openssl-src holds C code that is linked.
     return [
         crate
