@@ -47,14 +47,13 @@ pub trait Clock: Send + Sync + 'static {
     fn wall(&self) -> WallTime;
 }
 
-/// The kernel's clocks: `CLOCK_BOOTTIME` and `CLOCK_REALTIME`.
+/// The kernel's clocks: `CLOCK_BOOTTIME` (`CLOCK_MONOTONIC_RAW` on macOS) and `CLOCK_REALTIME`.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct RealClock;
 
 impl Clock for RealClock {
     fn boot(&self) -> BootTime {
-        let t = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        BootTime(t.tv_sec as u64 * 1_000_000_000 + t.tv_nsec as u64)
+        BootTime(crate::os::boot_time_ns())
     }
 
     fn wall(&self) -> WallTime {

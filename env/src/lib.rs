@@ -15,6 +15,8 @@ pub mod clock;
 mod compat;
 pub mod disk;
 pub mod entropy;
+#[doc(hidden)]
+pub mod os;
 pub mod priority;
 mod sharded;
 pub mod task;

@@ -2,21 +2,19 @@
 //!
 //! Raising a priority needs `CAP_SYS_NICE`. Without it, a node lowers the other threads instead. The gaps are small,
 //! because these threads also compete with other processes and have deadlines. Failures only cost latency, so they are
-//! ignored.
+//! ignored. On macOS, all threads have the same priority.
 
 use std::sync::OnceLock;
 
-use rustix::process::{getpid, getpriority_process, setpriority_process};
+use rustix::process::{getpid, getpriority_process};
+
+use crate::os::{set_thread_nice, shorten_slice};
 
 /// Niceness between reads and the runtime: three times the CPU share. At equal priority, a thread that has just served
 /// a read is not eligible to preempt, and the next read waits for a scheduler tick.
 const READ_GAP: i32 = 5;
 /// Niceness between the runtime and background threads: half the CPU share.
 const BACKGROUND_GAP: i32 = 3;
-
-/// The time slice of threads that serve reads. From Linux 6.12, a waking thread preempts one with a longer slice.
-#[cfg(target_os = "linux")]
-pub(crate) const SLICE_NS: u64 = 300_000;
 
 static RUNTIME_NICE: OnceLock<i32> = OnceLock::new();
 
@@ -37,8 +35,8 @@ impl Priority {
     /// starts. Read threads must be started from the main thread too, because a thread inherits its parent's priority.
     pub fn reserve_for_reads() {
         let nice = process_nice();
-        let can_raise = setpriority_process(None, nice - READ_GAP).is_ok();
-        _ = setpriority_process(None, nice);
+        let can_raise = set_thread_nice(nice - READ_GAP).is_ok();
+        _ = set_thread_nice(nice);
         RUNTIME_NICE.get_or_init(|| if can_raise { nice } else { nice + READ_GAP });
     }
 
@@ -50,8 +48,7 @@ impl Priority {
             Self::Runtime => runtime,
             Self::Background => runtime + BACKGROUND_GAP,
         };
-        _ = setpriority_process(None, nice);
-        #[cfg(target_os = "linux")]
+        _ = set_thread_nice(nice);
         if self == Self::Reads {
             shorten_slice();
         }
@@ -61,23 +58,4 @@ impl Priority {
 /// The niceness of the main thread.
 fn process_nice() -> i32 {
     getpriority_process(Some(getpid())).unwrap_or(0)
-}
-
-#[cfg(target_os = "linux")]
-#[allow(unsafe_code)] // no library offers this call
-pub(crate) fn shorten_slice() {
-    let Ok(nice) = getpriority_process(None) else { return };
-    let wanted = libc::sched_attr {
-        size: size_of::<libc::sched_attr>() as u32,
-        sched_policy: 0,
-        sched_flags: libc::SCHED_FLAG_KEEP_POLICY as u64,
-        sched_nice: nice,
-        sched_priority: 0,
-        sched_runtime: SLICE_NS,
-        sched_deadline: 0,
-        sched_period: 0,
-    };
-    // SAFETY: the kernel reads `size` bytes from `wanted`, which is that large. It writes to the `size` field only if
-    // it does not support that size, and this is the first version of the struct, which every kernel supports.
-    let _unsupported = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const wanted, 0) };
 }

@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 
 from documents import CUSTOMER, WIDE, project, table
+from ports import IS_PORTABLE
 from recovery_cluster import Cluster
 from testbed import Testbed
 from waiting import until
@@ -64,6 +65,9 @@ def test_a_backup_is_background_work_even_without_capabilities(testbed: Testbed)
 
     for process in cluster.processes.values():
         nice = niceness(process.pid)
+        if IS_PORTABLE:
+            assert len(set(nice.values())) == 1
+            continue
         assert nice["reads"] <= nice["http"]
         assert nice["tokio"] == min(nice["http"] + 5, 19)
         assert nice["bulk"] == nice["background"] == min(nice["tokio"] + 3, 19)

@@ -64,14 +64,15 @@ pub fn unsupported(why: &str) -> anyhow::Result<()> {
     Ok(writeln!(std::io::stderr(), "skipped, {name}: {why}")?)
 }
 
-/// Skips a test whose system setup failed: as [`skip`] if one of its tools is missing, otherwise as [`unsupported`].
+/// Skips a test whose system setup failed: as [`skip`] if one of its Linux tools is missing, otherwise as
+/// [`unsupported`].
 ///
 /// # Errors
 /// As those two.
 pub fn skip_setup(tools: &[&str], why: &str) -> anyhow::Result<()> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let is_installed = |tool| std::env::split_paths(&path).any(|dir| dir.join(tool).is_file());
-    if tools.iter().all(is_installed) { unsupported(why) } else { skip(why) }
+    if !cfg!(target_os = "linux") || tools.iter().all(is_installed) { unsupported(why) } else { skip(why) }
 }
 
 /// Skips a test that needs the first release.

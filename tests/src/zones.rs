@@ -5,11 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::fd::AsFd;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use stoa::local_cluster::{ZONES, ZoneHost};
 
 /// The prefix of all namespace names. It is followed by the ID of the process that created them.
@@ -25,8 +23,8 @@ pub struct ZoneNetwork {
 
 /// Why this machine cannot create network namespaces, or `None` if it can.
 pub fn unavailable_reason() -> Option<String> {
-    if !rustix::process::geteuid().is_root() {
-        return Some("network namespaces need root".into());
+    if !cfg!(target_os = "linux") || !rustix::process::geteuid().is_root() {
+        return Some("network namespaces need Linux and root".into());
     }
     let probe = format!("{PREFIX}{}-probe", std::process::id());
     if let Err(error) = ip(&["netns", "add", &probe]) {
@@ -102,7 +100,7 @@ impl ZoneNetwork {
     /// Moves the calling thread into the clients' namespace, which can always reach every zone.
     pub fn enter(&self) -> anyhow::Result<()> {
         let file = std::fs::File::open(format!("/run/netns/{}", self.name(CLIENTS)))?;
-        Ok(move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network))?)
+        enter_namespace(&file)
     }
 
     /// Drops all packets from one zone to another.
@@ -134,6 +132,17 @@ impl Drop for ZoneNetwork {
             eprintln!("{error:#}");
         }
     }
+}
+
+#[cfg(target_os = "linux")]
+fn enter_namespace(file: &std::fs::File) -> anyhow::Result<()> {
+    use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+    Ok(move_into_link_name_space(std::os::fd::AsFd::as_fd(file), Some(LinkNameSpaceType::Network))?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn enter_namespace(_file: &std::fs::File) -> anyhow::Result<()> {
+    anyhow::bail!("network namespaces need Linux")
 }
 
 /// Removes the namespaces of test processes that no longer exist.

@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::Context;
-use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 use serde_json::{Value, json};
+
+use super::os;
+pub use super::os::has_sys_nice;
 
 /// The cores that a process may run on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,8 +28,7 @@ pub struct Cores {
 impl Cores {
     /// The cores that this process may use.
     pub fn of_this_process() -> anyhow::Result<Self> {
-        let allowed = sched_getaffinity(None)?;
-        Ok(Self { all: (0..CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)).collect() })
+        Ok(Self { all: os::allowed_cores()? })
     }
 
     /// Pins this thread to the first core. Processes and threads that it starts afterward inherit that. Does nothing on
@@ -52,9 +52,7 @@ impl Cores {
 
     fn pin_to(&self, cores: &[usize]) -> anyhow::Result<()> {
         if self.has_two_cores() {
-            let mut set = CpuSet::new();
-            cores.iter().for_each(|core| set.set(*core));
-            sched_setaffinity(None, &set)?;
+            os::pin(0, cores)?;
         }
         Ok(())
     }
@@ -66,12 +64,10 @@ impl Cores {
             Place::Second => self.all.get(1..2).unwrap_or(&self.all),
             Place::All => &self.all[..],
         };
-        let mut set = CpuSet::new();
-        cores.iter().for_each(|core| set.set(*core));
         for thread in std::fs::read_dir(format!("/proc/{process}/task"))? {
             let id = thread?.file_name().to_string_lossy().parse()?;
             // The thread may have exited since it was listed.
-            let _ended = sched_setaffinity(Some(Pid::from_raw(id).context("a thread's number is positive")?), &set);
+            let _ended = os::pin(id, cores);
         }
         Ok(())
     }
@@ -100,12 +96,6 @@ pub fn describe(cores: &Cores) -> Value {
     })
 }
 
-/// Whether a process has `CAP_SYS_NICE`, which lets a node raise the priority of its read threads.
-pub fn has_sys_nice(process: u32) -> bool {
-    let capabilities = rustix::thread::capabilities(Pid::from_raw(process as i32));
-    capabilities.is_ok_and(|of| of.effective.contains(rustix::thread::CapabilitySet::SYS_NICE))
-}
-
 /// The version of the `redis-server` on the `PATH`, if there is one.
 fn redis_version() -> Option<String> {
     let out = Command::new("redis-server").arg("--version").output().ok()?;
@@ -121,8 +111,7 @@ fn memory_gib() -> u64 {
 
 /// Whether the temporary directory, where clusters and Redis keep their data, is a tmpfs. Fsync costs nothing there.
 pub fn temporary_files_are_in_memory() -> bool {
-    const TMPFS_MAGIC: i64 = 0x0102_1994;
-    rustix::fs::statfs(std::env::temp_dir()).is_ok_and(|found| found.f_type == TMPFS_MAGIC)
+    os::is_in_memory(&std::env::temp_dir())
 }
 
 /// The current commit of the checkout that this binary was built from, with a `+` if it has uncommitted changes.

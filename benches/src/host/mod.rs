@@ -6,6 +6,7 @@
 pub mod activity;
 pub mod machine;
 pub mod memory;
+pub mod os;
 pub mod process;
 pub mod profile;
 pub mod usage;

@@ -68,6 +68,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn proc_stat_and_the_process_clock_agree() {
         let (before, mine) = (own_cpu_time(), cpu_time(std::process::id()).unwrap());
         let mut sum = 0_u64;

@@ -157,7 +157,7 @@ impl ClientProcess {
     /// Runs rounds until standard input closes.
     pub fn run(&self) -> anyhow::Result<ExitCode> {
         // A QUIC socket has a large buffer that is hardly used. Huge pages would make megabytes of it resident.
-        rustix::thread::disable_transparent_huge_pages(true)?;
+        crate::host::os::disable_huge_pages()?;
         // Its thread keeps the connections alive between rounds.
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let mut clients = Vec::from_iter((self.first..self.end).map(|number| (number, None)));

@@ -51,10 +51,7 @@ pub fn run(
             return Ok(0);
         }
     };
-    let name = name.unwrap_or_else(|| {
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        format!("{}-{}", host.trim(), std::process::id())
-    });
+    let name = name.unwrap_or_else(|| format!("{}-{}", stoa_env::os::host_name(), std::process::id()));
     tracing::info!("worker {name} started");
     let mut worker = Worker {
         cluster,

@@ -89,7 +89,7 @@ async fn steps_run_at_a_lower_priority_and_a_panic_reaches_the_caller() {
     assert_eq!((background.run(nice).await, background.usage().cpu), (nice(), Duration::ZERO));
     background.start_threads().unwrap();
     assert!(std::panic::AssertUnwindSafe(background.run(|| panic!("a bug"))).catch_unwind().await.is_err());
-    assert_eq!(background.run(nice).await, 19.min(nice() + 3));
+    assert_eq!(background.run(nice).await, 19.min(nice() + if crate::os::IS_PORTABLE { 0 } else { 3 }));
     background.run(|| while thread_cpu_time() < 2 * MS {}).await;
     assert!(background.usage().cpu > Duration::ZERO);
 }

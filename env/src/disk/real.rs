@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::inventory::{Change, Inventory, OpenFile};
 use super::{Disk, DiskFile, DiskMap};
-use crate::{Bounds, Gauge};
+use crate::{Bounds, Gauge, os};
 
 /// Threads for operations on paths. With four, a long read of a segment or chunk does not delay the next log segment.
 const PATH_THREADS: usize = 4;
@@ -243,7 +243,7 @@ fn read_file(path: &Path, limit: usize) -> io::Result<Bytes> {
     }
     if len >= LARGE_FILE_BYTES {
         let mut bytes = memmap2::MmapMut::map_anon(len as usize)?;
-        let _best_effort = bytes.advise(memmap2::Advice::HugePage);
+        os::prefer_huge_pages(&bytes);
         file.read_exact(&mut bytes)?;
         return Ok(Bytes::from_owner(bytes));
     }
@@ -401,12 +401,8 @@ impl DiskMap for RealMap {
 
     fn fetch_range(&self, range: Range<usize>) -> io::Result<()> {
         let Some(map) = &self.0 else { return Ok(()) };
-        match map.advise_range(memmap2::Advice::PopulateRead, range.start, range.len()) {
-            // Linux before 5.14 does not support this advice, and has no alternative.
-            Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
-            Err(error) => Err(io::Error::other(format!("cannot read the memory-mapped file from disk ({error})"))),
-            Ok(()) => Ok(()),
-        }
+        os::populate(map, range)
+            .map_err(|error| io::Error::other(format!("cannot read the memory-mapped file from disk ({error})")))
     }
 
     fn prefetch_range(&self, range: Range<usize>) {

@@ -3,7 +3,6 @@
 
 use std::sync::{Arc, OnceLock};
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Reserved for the log, snapshots and listeners. A further sixteenth of the limit is for outbound connections.
@@ -22,13 +21,11 @@ pub struct Descriptors {
 }
 
 impl Descriptors {
-    /// The first call raises the soft limit on open files to the hard limit. It needs a Tokio runtime.
+    /// The first call raises the soft limit on open files as far as the system allows. It needs a Tokio runtime.
     pub fn of_process() -> &'static Self {
         static BUDGET: OnceLock<Descriptors> = OnceLock::new();
         BUDGET.get_or_init(|| {
-            let maximum = getrlimit(Resource::Nofile).maximum;
-            let _unchanged = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-            let limit = getrlimit(Resource::Nofile).current.unwrap_or(LIMIT_MAX).min(LIMIT_MAX);
+            let limit = crate::os::raise_open_files_limit().unwrap_or(LIMIT_MAX).min(LIMIT_MAX);
             Self::new(limit as usize, tokio::runtime::Handle::current().metrics().num_workers())
         })
     }

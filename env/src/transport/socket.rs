@@ -5,8 +5,10 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use rustix::fd::OwnedFd;
 use rustix::io::Errno;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
+use rustix::net::{AddressFamily, SocketType, bind, listen, sockopt};
 use tokio::net::TcpListener;
+
+use crate::os;
 
 /// Why a transport could not bind its address.
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +87,8 @@ fn bind_udp(addr: SocketAddr, buffer_bytes: usize) -> Result<UdpSocket, BindErro
         Errno::ACCESS | Errno::PERM => BindError::Denied { addr },
         other => BindError::System { addr, source: other.into() },
     })?;
-    enlarge_buffers(&socket, buffer_bytes);
+    // A small buffer drops packets during a burst of responses, which QUIC interprets as congestion.
+    os::enlarge_buffers(&socket, buffer_bytes);
     Ok(UdpSocket::from(socket))
 }
 
@@ -97,7 +100,7 @@ pub(super) fn bind_any(buffer_bytes: usize) -> Result<UdpSocket, BindError> {
 
 fn open(addr: SocketAddr, kind: SocketType) -> Result<OwnedFd, Errno> {
     let family = if addr.is_ipv6() { AddressFamily::INET6 } else { AddressFamily::INET };
-    let socket = socket_with(family, kind, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
+    let socket = os::socket(family, kind)?;
     // The previous process's connections in TIME_WAIT must not block the port.
     sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
     if addr.is_ipv6() {
@@ -105,25 +108,4 @@ fn open(addr: SocketAddr, kind: SocketType) -> Result<OwnedFd, Errno> {
     }
     bind(&socket, &addr)?;
     Ok(socket)
-}
-
-/// Requests large socket buffers, beyond the system limit if the process has the privilege. A small buffer drops
-/// packets during a burst of responses, which QUIC interprets as congestion.
-fn enlarge_buffers(socket: &OwnedFd, bytes: usize) {
-    // Errors only mean missing permission or too large a size. The actual sizes are checked below.
-    let _receive = sockopt::set_socket_recv_buffer_size_force(socket, bytes)
-        .or_else(|_| sockopt::set_socket_recv_buffer_size(socket, bytes));
-    let _send = sockopt::set_socket_send_buffer_size_force(socket, bytes)
-        .or_else(|_| sockopt::set_socket_send_buffer_size(socket, bytes));
-    // Linux reports twice the usable size, to account for its own overhead.
-    let receive = sockopt::socket_recv_buffer_size(socket).unwrap_or(0) / 2;
-    let send = sockopt::socket_send_buffer_size(socket).unwrap_or(0) / 2;
-    if receive < bytes || send < bytes {
-        tracing::warn!(
-            asked = bytes,
-            receive,
-            send,
-            "socket buffers are smaller than requested; raise net.core.rmem_max and net.core.wmem_max"
-        );
-    }
 }

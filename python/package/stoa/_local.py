@@ -19,6 +19,7 @@ from typing import IO
 
 from ._buffer import close_all_buffers
 from ._client import Client
+from ._os import exit_pipe
 from ._program import PROGRAM
 from ._settings import DEV_DIRECTORY, dev_cluster_settings
 from .errors import InvalidInput, StoaError, Unavailable
@@ -114,7 +115,7 @@ class LocalClient(Client):
 
 
 def _start(cluster_dir: Path, *, keep: bool, fresh: bool, brokers: str | None) -> None:
-    tie = [] if keep else [sys.executable, "-IS", str(Path(__file__).with_name("_tied.py")), str(os.getpid())]
+    tie = [] if keep else [sys.executable, "-IS", str(Path(__file__).with_name("_tied.py"))]
     command = [*tie, str(PROGRAM), "dev", f"--dir={cluster_dir}", *["--fresh"] * fresh]
     if _has_offline_extra():
         command.append("--all")
@@ -139,17 +140,16 @@ def _start(cluster_dir: Path, *, keep: bool, fresh: bool, brokers: str | None) -
 def _run_cluster(command: list[str], log: Path, started: Future[subprocess.Popen[bytes]]) -> None:
     """Starts the cluster and waits for it to exit.
 
-    Linux kills the cluster when the thread that started it exits (`_tied.py`). The caller's thread could exit at any
-    time, so this runs in a thread of its own.
+    `_tied.py` kills the cluster when its standard input ends, which happens when this process exits.
     """
     try:
-        with log.open("wb") as out:
-            process = _spawn(command, subprocess.DEVNULL, out)
+        with exit_pipe() as stdin:
+            with log.open("wb") as out:
+                process = _spawn(command, stdin, out)
+            started.set_result(process)
+            process.wait()
     except Exception as error:
         started.set_exception(error)
-    else:
-        started.set_result(process)
-        process.wait()
 
 
 def _attach_archiver(cluster_dir: Path) -> None:

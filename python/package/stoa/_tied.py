@@ -1,16 +1,20 @@
-"""`_tied.py PARENT PROGRAM...` executes the program, and has Linux kill it when the thread that started it exits."""
+"""`_tied.py PROGRAM...` executes the program, and kills it when standard input ends (see `_os.exit_pipe`)."""
 
-import ctypes
 import os
 import signal
 import sys
 
-_PR_SET_PDEATHSIG = 1
-
 if __name__ == "__main__":
-    # With a catchable signal, a restarted notebook could find a cluster that is still shutting down. SIGKILL is safe,
-    # because acknowledged writes are durable.
-    if ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL)):
-        sys.exit(f"cannot tie the cluster to this process ({os.strerror(ctypes.get_errno())}); use keep=True")
-    if os.getppid() == int(sys.argv[1]):
-        os.execv(sys.argv[2], sys.argv[2:])
+    program = os.getpid()
+    # The child watches, so that the program keeps the process ID that the caller knows.
+    if os.fork() == 0:
+        while os.read(0, 1):
+            pass
+        # If the program has exited, its ID may belong to another process.
+        if os.getppid() == program:
+            # With a catchable signal, a restarted notebook could find a cluster that is still shutting down. SIGKILL is
+            # safe, because acknowledged writes are durable.
+            os.kill(program, signal.SIGKILL)
+        os._exit(0)
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    os.execv(sys.argv[1], sys.argv[1:])

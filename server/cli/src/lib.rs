@@ -65,6 +65,10 @@ pub fn main() -> ExitCode {
 /// Like [`main`], for a binary built from `commit`, which `--version` shows. An empty string means unknown.
 pub fn main_of(commit: &str) -> ExitCode {
     begin_in_small_pages();
+    if stoa_env::os::IS_PORTABLE {
+        // The default of macOS is too low for loads, and for the Python jobs that inherit it.
+        stoa_env::os::raise_open_files_limit();
+    }
     let release = env!("CARGO_PKG_VERSION");
     let version = if commit.is_empty() { release.to_owned() } else { format!("{release} ({commit})") };
     let cli = Cli::from_arg_matches(&help::grouped(Cli::command()).version(&*version.leak()).get_matches())

@@ -99,6 +99,33 @@ impl Region {
         // advice's effect.
         let _ = unsafe { libc::madvise(first.cast(), pages.len() * PAGE_BYTES, advice) };
     }
+
+    /// Returns whole system pages to the kernel. They then read as zero.
+    ///
+    /// # Safety
+    /// The effect is that of another thread storing zeros.
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
+    unsafe fn discard(&self, pages: Range<usize>) {
+        // SAFETY: the mapping is private and anonymous, so the advice only zeroes the pages.
+        unsafe { self.advise(pages, libc::MADV_DONTNEED) };
+    }
+
+    /// As on Linux. On macOS, `MADV_DONTNEED` keeps the content, so this maps new pages over the old ones.
+    #[cfg(any(not(target_os = "linux"), feature = "portable"))]
+    unsafe fn discard(&self, pages: Range<usize>) {
+        if pages.is_empty() {
+            return;
+        }
+        assert!(self.start + pages.end * PAGE_BYTES <= self.map.len(), "pages {pages:?} are of this mapping");
+        let first = self.map.as_mut_ptr().wrapping_add(self.start + pages.start * PAGE_BYTES).cast();
+        let (access, flags) =
+            (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANON | libc::MAP_FIXED);
+        // SAFETY: the range is part of our own mapping, as asserted, and the kernel replaces it in one step.
+        if unsafe { libc::mmap(first, pages.len() * PAGE_BYTES, access, flags, -1, 0) } != first {
+            // The range may be unmapped now, and references to it exist.
+            std::process::abort();
+        }
+    }
 }
 
 impl Extent {
@@ -173,12 +200,8 @@ impl Extent {
                 is_huge: false,
             };
         }
-        #[cfg(target_os = "linux")]
-        // SAFETY: the mapping is private and anonymous, and these pages belong only to this extent. The caller
-        // guarantees that zeroing them is sound.
-        unsafe {
-            self.region.advise(self.pages.start + kept..self.pages.end, libc::MADV_DONTNEED);
-        }
+        // SAFETY: these pages belong only to this extent. The caller guarantees that zeroing them is sound.
+        unsafe { self.region.discard(self.pages.start + kept..self.pages.end) };
     }
 
     /// Splits some of the extent's pages by huge page. Yields the huge page number, the page count, and whether they

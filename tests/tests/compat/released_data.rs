@@ -103,6 +103,9 @@ async fn expect_output(dir: &Path, line: &str, code: i32, wanted: &str) -> anyho
 
 /// Starts the cluster of a fixture, checks its offers, writes to them, and then runs the checks in `more`.
 async fn opens(release: &str, more: impl AsyncFnOnce(&Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    if !cfg!(target_os = "linux") {
+        return stoa_tests::unsupported("the fixtures need loopback addresses other than 127.0.0.1");
+    }
     let _addresses = ADDRESSES.lock().await;
     let dir = tempfile::tempdir()?;
     let file = std::fs::File::open(repository("tests/fixtures").join(format!("{release}.tar.zst")))?;

@@ -30,6 +30,9 @@ const CHECKS: usize = 5;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_peers_use_bounded_memory_and_do_not_block_other_clients() -> anyhow::Result<()> {
+    if !cfg!(target_os = "linux") {
+        return stoa_tests::unsupported("the memory of another process is read from /proc");
+    }
     let cluster = start("bad_peers", PROGRAM, PARTITIONS).await?;
     let client = cluster.client(ATTACKED.1).await?;
     define(&client).await?;

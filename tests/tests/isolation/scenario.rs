@@ -50,6 +50,9 @@ impl<'a> Case<'a> {
 /// `concurrency` is the number of copies of a request that are sent at once. One in four is from the caller without
 /// permission.
 pub async fn run(seed: u64, concurrency: usize) -> anyhow::Result<()> {
+    if !cfg!(target_os = "linux") {
+        return stoa_tests::unsupported("the peak memory of another process is read from /proc");
+    }
     // With one partition, both projects share a leader. Long election timeouts keep a busy machine from replacing it.
     let config = format!(
         "threads: 1\nmemory: {{max_mib: {MEMORY_MIB}}}\nhttp: {{listen: \"127.0.0.1:0\", drain_s: 0, rondb: true}}\n\

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, bail, ensure};
-use rustix::fs::{CWD, FileType, Mode, OFlags, mknodat};
+use rustix::fs::OFlags;
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES, ZoneHost};
 use stoa_tests::items::define;
 use stoa_tests::replicas::{partitions, serving};
@@ -55,7 +55,7 @@ async fn a_node_with_blocked_standard_error_serves_and_exits() -> anyhow::Result
 
 /// Creates a named pipe that stays completely full while the returned file is open.
 fn full_pipe(path: &Path) -> anyhow::Result<std::fs::File> {
-    mknodat(CWD, path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?;
+    ensure!(std::process::Command::new("mkfifo").arg(path).status()?.success());
     let mut options = std::fs::File::options();
     let mut pipe = options.read(true).write(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(path)?;
     loop {

@@ -123,6 +123,9 @@ async fn pid_1_stops_on_a_signal_during_startup() -> anyhow::Result<()> {
 
 #[tokio::test]
 async fn a_running_node_follows_changes_of_memory_high() -> anyhow::Result<()> {
+    if stoa_env::os::IS_PORTABLE {
+        return stoa_tests::unsupported("the portable build ignores cgroups");
+    }
     if !fs::read_to_string("/proc/self/cgroup")?.lines().any(|line| line.starts_with("0::")) {
         return stoa_tests::unsupported("cgroup v2 is not available");
     }

@@ -1,7 +1,6 @@
 //! Nodes with a low limit on open files can write logs and snapshots, and restart.
 
 use std::collections::BTreeMap;
-use std::process::Command;
 
 use anyhow::ensure;
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES, ZoneHost};
@@ -13,15 +12,13 @@ use crate::PROGRAM;
 
 const PARTITIONS: u64 = 16;
 /// A tenth of Linux's default limit.
-const FILES: &str = "--nofile=100:100";
+const FILES: u32 = 100;
 const ITEMS: std::ops::Range<i64> = 0..2_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_needs_few_open_files() -> anyhow::Result<()> {
-    if !Command::new("prlimit").arg("--version").output().is_ok_and(|output| output.status.success()) {
-        return stoa_tests::skip("there is no prlimit; it is in the package util-linux");
-    }
-    let place = ZoneHost { launch: vec!["prlimit".to_owned(), FILES.to_owned()], ..ZoneHost::default() };
+    let launch = ["sh", "-c", &format!("ulimit -n {FILES} && exec \"$@\""), "sh"].map(str::to_owned).to_vec();
+    let place = ZoneHost { launch, ..ZoneHost::default() };
     let options = LocalClusterOptions {
         partitions: PARTITIONS,
         places: ZONES.map(|zone| (zone.to_owned(), place.clone())).into_iter().collect::<BTreeMap<_, _>>(),

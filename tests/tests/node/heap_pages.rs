@@ -14,6 +14,9 @@ const WRITES: i64 = 320;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_asks_for_huge_pages_only_when_it_has_grown() -> anyhow::Result<()> {
+    if stoa_env::os::IS_PORTABLE {
+        return stoa_tests::unsupported("the portable build uses no huge pages");
+    }
     if !std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists() {
         return stoa_tests::unsupported("this kernel has no huge pages");
     }

@@ -4,6 +4,9 @@ use crate::PROGRAM;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_locks_its_code_in_memory_and_not_the_heaps_of_its_threads() -> anyhow::Result<()> {
+    if stoa_env::os::IS_PORTABLE {
+        return stoa_tests::unsupported("the portable build locks no code");
+    }
     if !rustix::process::geteuid().is_root() {
         return stoa_tests::unsupported("only root may lock as much memory as a program has");
     }

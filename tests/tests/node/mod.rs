@@ -3,6 +3,7 @@
 mod bad_configuration;
 mod blocked_stderr;
 mod containers;
+mod development_build;
 mod few_files;
 mod heap_pages;
 mod http_port;

@@ -8,7 +8,6 @@ use std::num::NonZeroU64;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use rustix::thread::set_current_timer_slack;
 use tokio::sync::oneshot;
 
 /// The thread's timer slack in nanoseconds. The kernel's default is 50,000.
@@ -100,7 +99,7 @@ impl Shared {
 
     fn run(&self) {
         // If this fails, delays are merely up to 50 µs longer.
-        let _refused = set_current_timer_slack(Some(SLACK_NS));
+        let _refused = crate::host::os::set_timer_slack(SLACK_NS);
         let (mut state, mut next_wake_min) = (self.lock(), Instant::now());
         while !state.ended {
             let now = Instant::now();

@@ -4,11 +4,10 @@
 use std::sync::Once;
 use std::time::Duration;
 
-use rustix::process::{getpriority_process, setpriority_process};
+use rustix::process::getpriority_process;
 
 use crate::BootTime;
-#[cfg(target_os = "linux")]
-use crate::priority::shorten_slice;
+use crate::os::{set_thread_nice, shorten_slice};
 
 /// How far the thread's niceness is below that of other threads, if the process has the privilege.
 ///
@@ -32,11 +31,10 @@ pub(super) struct ReadPriority {
 }
 
 impl ReadPriority {
-    /// Raises the priority of the calling thread. On Linux, niceness applies per thread.
+    /// Raises the priority of the calling thread.
     pub fn raise(now: BootTime) -> Self {
         let priority = Self::new(getpriority_process(None).unwrap_or(0), now);
         priority.apply();
-        #[cfg(target_os = "linux")]
         shorten_slice();
         priority
     }
@@ -66,7 +64,7 @@ impl ReadPriority {
     fn apply(&self) {
         static LOGGED: Once = Once::new();
         let nice = self.base_nice - self.boost;
-        if let Err(error) = setpriority_process(None, nice) {
+        if let Err(error) = set_thread_nice(nice) {
             LOGGED.call_once(|| {
                 tracing::debug!(
                     %error, nice,
@@ -77,16 +75,9 @@ impl ReadPriority {
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use super::*;
-    use crate::priority::SLICE_NS;
-
-    /// A scheduler statistic of this thread, if the kernel reports it.
-    fn sched_stat(name: &str) -> Option<u64> {
-        let all = std::fs::read_to_string("/proc/thread-self/sched").ok()?;
-        all.lines().find_map(|line| line.strip_prefix(name)?.trim_start().strip_prefix(':')?.trim().parse().ok())
-    }
 
     #[test]
     fn a_busy_thread_has_a_smaller_boost_until_it_sleeps_again() {
@@ -102,21 +93,5 @@ mod tests {
             [50, 21, 19, 0, 99].map(after_sleeping),
             [(1, BOOST_LIGHT_LOAD), (0, BOOST_LIGHT_LOAD), (1, BOOST_BUSY), (0, BOOST_BUSY), (1, BOOST_LIGHT_LOAD)]
         );
-    }
-
-    #[test]
-    fn a_thread_gets_a_short_slice_and_keeps_its_policy_and_niceness() {
-        let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
-        let version: Vec<u32> = release.split(['.', '-']).take(2).map_while(|part| part.parse().ok()).collect();
-        let check = move || {
-            rustix::process::nice(1).unwrap();
-            let state = || (rustix::process::getpriority_process(None).unwrap(), sched_stat("policy"));
-            let before = state();
-            shorten_slice();
-            assert_eq!(state(), before);
-            let has_slices = version >= vec![6, 12] && before.1 == Some(libc::SCHED_OTHER as u64);
-            assert!(!has_slices || sched_stat("se.slice") == Some(SLICE_NS), "{:?}", sched_stat("se.slice"));
-        };
-        std::thread::spawn(check).join().unwrap();
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::BootTime;
+use crate::{BootTime, os};
 
 /// Twice per period of the background budget.
 const SAMPLE_EVERY: Duration = Duration::from_millis(50);
@@ -23,7 +23,7 @@ impl RunDelay {
             return None;
         }
         self.sampled_at = now;
-        self.update(&std::fs::read_to_string("/proc/thread-self/schedstat").ok()?)
+        self.update(&std::fs::read_to_string(os::proc_path("thread-self/schedstat")?).ok()?)
     }
 
     fn update(&mut self, schedstat: &str) -> Option<Duration> {

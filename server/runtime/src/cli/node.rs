@@ -58,6 +58,9 @@ impl NodeCommand {
                 let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
                 std::process::exit(0);
             });
+        } else if stoa_env::os::IS_PORTABLE {
+            // The nodes of a local cluster, such as the demo's, need no such warning.
+            tracing::warn!(target: "stoa::cli::node", "this build is for development only; run production nodes on Linux");
         }
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         // Queue a woken task instead of running it next. By its turn it has a larger batch of work, and the same step

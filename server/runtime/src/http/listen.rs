@@ -35,6 +35,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const NO_TLS: &str = "HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\nThis port requires TLS: use https://\n";
 
 pub(super) fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
+    stoa_env::os::check_no_listener(addr)?;
     let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
     socket.bind(addr)?;

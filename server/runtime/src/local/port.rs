@@ -3,14 +3,13 @@
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::fd::OwnedFd;
 
 use anyhow::Context;
-use stoa_env::{Entropy, OsEntropy};
+use stoa_env::{Entropy, OsEntropy, os};
 
-/// Node ports are below Linux's ephemeral range (32,768 and up), so that no client socket takes the port of a node that
-/// is down.
+/// Node ports are below the ephemeral range (32,768 and up on Linux), so that no client socket takes the port of a
+/// node that is down.
 const PORTS: Range<u16> = 10_000..32_000;
 /// The number of random ports to try.
 const ATTEMPTS: usize = 100;
@@ -20,9 +19,8 @@ const ATTEMPTS: usize = 100;
 #[derive(Debug)]
 pub struct Port {
     number: u16,
-    /// A socket bound to an abstract name. Like the port, the name is local to a network namespace and is released when
-    /// the process exits.
-    _claim: UnixDatagram,
+    /// It is released at the latest when the process exits.
+    _claim: OwnedFd,
 }
 
 impl Port {
@@ -39,8 +37,9 @@ impl Port {
     }
 
     pub(crate) fn claim(number: u16) -> io::Result<Self> {
-        let claim = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(format!("stoa-port-{number}"))?)?;
+        let claim = os::claim_port(number)?;
         UdpSocket::bind((Ipv4Addr::LOCALHOST, number))?;
+        os::check_no_listener((Ipv4Addr::LOCALHOST, number).into())?;
         TcpListener::bind((Ipv4Addr::LOCALHOST, number))?;
         Ok(Self { number, _claim: claim })
     }

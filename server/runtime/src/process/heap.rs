@@ -9,9 +9,8 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use stoa_env::BootTime;
+use stoa_env::os::HeapMapping;
 use stoa_protocol::message::MemoryUsageAnswer;
-
-use super::mapping::Mapping;
 
 /// The global allocator for binaries that run a node.
 pub use mimalloc::MiMalloc as Heap;
@@ -48,15 +47,12 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 const TRIM_UNIT_KIB: std::ffi::c_long = 64;
 
 /// The heap's first mapping (1 GiB).
-static INITIAL_MAPPING: OnceLock<Mapping> = OnceLock::new();
+static INITIAL_MAPPING: OnceLock<HeapMapping> = OnceLock::new();
 
 /// Disables huge pages for the initial heap. Call it first in `main`. mimalloc's own option would disable them for the
 /// whole process, including the store.
 pub fn begin_in_small_pages() {
-    let all = Mapping::all().unwrap_or_default();
-    let in_heap = all.as_ptr().addr();
-    let initial = all.into_iter().find(|mapping| mapping.addresses.contains(&in_heap));
-    if let Some(initial) = initial {
+    if let Some(initial) = HeapMapping::find() {
         INITIAL_MAPPING.get_or_init(|| initial).keep_pages_small();
     }
     // With pages of 16 or 64 KiB, a huge page has 32 or 512 MiB. That is too much for any part of the process.
@@ -133,13 +129,13 @@ fn other(usage: MemoryUsageAnswer) -> u64 {
     usage.own.saturating_sub(usage.rows + usage.log)
 }
 
-fn use_huge_pages(initial: &Mapping) {
+fn use_huge_pages(initial: &HeapMapping) {
     mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_min_size, 0);
     initial.make_pages_huge();
 }
 
 /// Returns all free memory to the kernel. Huge pages that are fully in use stay huge.
-fn trim(initial: &Mapping) {
+fn trim(initial: &HeapMapping) {
     // The kernel would otherwise fill the gaps again, to form huge pages.
     initial.keep_pages_small();
     mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_min_size, TRIM_UNIT_KIB);

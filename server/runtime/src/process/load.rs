@@ -15,9 +15,9 @@ use crate::blocking::run_on_thread;
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(5);
 
-/// Part of the kernel's random boot ID, which all containers on a machine share. Copies of a disk image do not.
+/// Part of the kernel's random boot ID, which all containers on a machine share.
 fn machine_id() -> Option<u64> {
-    let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.replace('-', "");
+    let id = stoa_env::os::boot_id()?.replace('-', "");
     u64::from_str_radix(id.get(..16)?, 16).ok()
 }
 

@@ -9,7 +9,7 @@
 //! - [`dns`], [`udp`]: resolve host names, and detect peers that respond only on TCP.
 //! - [`erasures`], [`external_record`], [`federation`], [`drift`]: work that the metadata leader does as a client.
 //! - [`memory`], [`load`], [`coverage`]: sample memory usage, traffic and CPU use, and reads of missing rows.
-//! - [`heap`], [`resident_code`], [`mapping`]: the allocator, locked code pages, and the system calls for both.
+//! - [`heap`], [`resident_code`]: the allocator, and locked code pages.
 //! - [`telemetry`], [`collector`]: the traffic history and trace export.
 
 mod certificates;
@@ -25,7 +25,6 @@ mod federation;
 mod heap;
 mod issuer;
 mod load;
-mod mapping;
 mod memory;
 mod resident_code;
 mod telemetry;

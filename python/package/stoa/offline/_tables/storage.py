@@ -20,6 +20,7 @@ from deltalake import DeltaTable
 from deltalake.exceptions import DeltaError
 from deltalake.fs import DeltaStorageHandler
 
+from ..._os import sync
 from ...errors import InvalidInput, StoaError, Unavailable
 from .s3_options import s3_options
 
@@ -230,7 +231,7 @@ def _read_range(handler: Any, path: str, start: int, end: int) -> bytes:
 def sync_path(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        sync(descriptor)
     finally:
         os.close(descriptor)
 

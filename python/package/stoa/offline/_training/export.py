@@ -14,6 +14,7 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from ..._os import sync
 from ..._progress import Meter, Progress
 from ...errors import InvalidInput
 from .._tables.storage import Storage, sync_path
@@ -116,7 +117,7 @@ def _replaced(target: Path) -> Iterator[IO[bytes]]:
             try:
                 yield file
                 file.flush()
-                os.fsync(file.fileno())
+                sync(file.fileno())
                 partial.replace(target)
                 sync_path(target.parent)
             finally:

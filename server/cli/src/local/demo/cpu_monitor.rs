@@ -2,7 +2,7 @@
 //!
 //! It reads the run-queue wait of the demo's threads and of the nodes' read threads. The nodes' other threads have a
 //! lower priority, and wait even when reads do not. A pause of a virtual machine is in no run queue, so stolen time and
-//! the lateness of this thread count too.
+//! the lateness of this thread count too. On macOS, only that lateness is known.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,7 +12,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use stoa_env::{BootTime, Clock, RealClock};
+use stoa_env::{BootTime, Clock, RealClock, os};
 
 use super::cpu_waits::{CpuWaits, Sample};
 use super::pace::Pace;
@@ -68,7 +68,8 @@ fn run(mut nodes: Vec<u32>, changes: &mpsc::Receiver<Vec<u32>>, pace: &Pace) -> 
         let due = RealClock.boot().plus(SAMPLE_INTERVAL);
         let change = changes.recv_timeout(SAMPLE_INTERVAL);
         let lateness = RealClock.boot().since(due);
-        let stolen = steal.longest(&std::fs::read_to_string("/proc/stat").unwrap_or_default());
+        let stat = os::proc_path("stat").and_then(|path| std::fs::read_to_string(path).ok());
+        let stolen = steal.longest(&stat.unwrap_or_default());
         let longest = [own.longest_wait().max(lateness), readers.longest_wait().max(stolen)];
         let to = RealClock.boot();
         waits.push(Sample { from, to, waits: longest });
@@ -105,7 +106,8 @@ impl Threads {
     /// Adds the new threads of these processes: all, or those with this name. Errors are ignored, because threads can
     /// exit at any time.
     fn list(&mut self, processes: &[u32], name: Option<&str>) {
-        let directories = processes.iter().flat_map(|process| std::fs::read_dir(format!("/proc/{process}/task")));
+        let directories = processes.iter().filter_map(|process| os::proc_path(&format!("{process}/task")));
+        let directories = directories.flat_map(std::fs::read_dir);
         for thread in directories.flatten().flatten().map(|entry| entry.path()) {
             let has_name = |name| std::fs::read_to_string(thread.join("comm")).is_ok_and(|of| of.trim_end() == name);
             if !self.0.contains_key(&thread)

@@ -1,8 +1,6 @@
 //! Lists this process's memory mappings, and locks their pages or advises the kernel on page size. These calls change
 //! neither contents nor permissions, so they are safe for any address. For an unmapped address, they fail.
 
-#![allow(unsafe_code)] // No library offers these calls for memory that it does not own.
-
 use std::ops::Range;
 use std::{io, ptr};
 
@@ -10,39 +8,56 @@ use std::{io, ptr};
 const MADV_COLLAPSE: libc::c_int = 25;
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 
+/// The memory mapping that holds the heap.
+#[derive(Debug)]
+pub struct HeapMapping(Range<usize>);
+
+impl HeapMapping {
+    /// Finds the mapping that the allocator is using now.
+    pub fn find() -> Option<Self> {
+        let all = Mapping::all().ok()?;
+        let in_heap = all.as_ptr().addr();
+        all.into_iter().map(|mapping| mapping.addresses).find(|addresses| addresses.contains(&in_heap)).map(Self)
+    }
+
+    /// Disables huge pages for this mapping.
+    pub fn keep_pages_small(&self) {
+        advise(self.0.clone(), libc::MADV_NOHUGEPAGE);
+    }
+
+    /// Enables huge pages, and collapses the pages in use into huge ones if the system has any.
+    pub fn make_pages_huge(&self) {
+        advise(self.0.clone(), libc::MADV_HUGEPAGE);
+        // Collapse one huge page per call, because a call stops at the first failure.
+        for page in self.0.start.div_ceil(HUGE_PAGE_BYTES)..self.0.end / HUGE_PAGE_BYTES {
+            advise(page * HUGE_PAGE_BYTES..(page + 1) * HUGE_PAGE_BYTES, MADV_COLLAPSE);
+        }
+    }
+}
+
+/// Locks each page of the files that are mapped now in memory, once it has been touched.
+pub fn lock_mapped_files() -> io::Result<()> {
+    Mapping::all()?.iter().filter(|mapping| mapping.is_file).try_for_each(Mapping::lock)
+}
+
 /// A readable memory mapping.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Mapping {
-    pub addresses: Range<usize>,
-    pub is_file: bool,
+struct Mapping {
+    addresses: Range<usize>,
+    is_file: bool,
 }
 
 impl Mapping {
-    pub fn all() -> io::Result<Vec<Self>> {
+    fn all() -> io::Result<Vec<Self>> {
         Ok(String::from_utf8_lossy(&std::fs::read("/proc/self/maps")?).lines().filter_map(Self::parse).collect())
     }
 
-    /// Locks each page in memory once it has been touched.
-    pub fn lock(&self) -> io::Result<()> {
+    fn lock(&self) -> io::Result<()> {
         let first = ptr::without_provenance(self.addresses.start);
         // SAFETY: see the top of the file.
         match unsafe { libc::mlock2(first, self.addresses.len(), libc::MLOCK_ONFAULT) } {
             0 => Ok(()),
             _ => Err(io::Error::last_os_error()),
-        }
-    }
-
-    /// Disables huge pages for this mapping.
-    pub fn keep_pages_small(&self) {
-        advise(self.addresses.clone(), libc::MADV_NOHUGEPAGE);
-    }
-
-    /// Enables huge pages, and collapses the pages in use into huge ones if the system has any.
-    pub fn make_pages_huge(&self) {
-        advise(self.addresses.clone(), libc::MADV_HUGEPAGE);
-        // Collapse one huge page per call, because a call stops at the first failure.
-        for page in self.addresses.start.div_ceil(HUGE_PAGE_BYTES)..self.addresses.end / HUGE_PAGE_BYTES {
-            advise(page * HUGE_PAGE_BYTES..(page + 1) * HUGE_PAGE_BYTES, MADV_COLLAPSE);
         }
     }
 
