@@ -33,6 +33,20 @@ python_with() {
   echo "$wanted" >"$1/installed.txt"
 }
 
+# `use_target TARGET` selects a toolchain that compiles for the target. If the installed one lacks its standard library,
+# that is conda-forge's, or rustup adds the library where there is no micromamba.
+use_target() {
+  local prefix=$repository/target/cross-rust
+  has_library() { [ -d "$(rustc --print target-libdir --target "$1")" ]; }
+  ! has_library "$1" || return 0
+  command -v micromamba >/dev/null || { step rustup target add "$1" && return; }
+  [ -x "$prefix/bin/cargo" ] || step micromamba create --yes --quiet --prefix "$prefix" --override-channels -c conda-forge \
+    --no-deps rust=1.96.0 rust-{src,std-x86_64-unknown-linux-gnu,std-aarch64-apple-darwin}=1.96.0
+  PATH=$prefix/bin:$PATH
+  # conda-forge has no library for Linux on arm64 at this version, so Cargo compiles it.
+  has_library "$1" || export RUSTC_BOOTSTRAP=1 CARGO_UNSTABLE_BUILD_STD=std,panic_unwind
+}
+
 # Runs `cargo clippy`, unless the builds already lint through `with-clippy`.
 clippy() {
   [[ ${RUSTC_WORKSPACE_WRAPPER:-} == */with-clippy ]] || step cargo clippy --quiet --locked "$@" -- -D warnings

@@ -69,9 +69,8 @@ def load(client: stoa.LocalClient, file: Path, history: bool) -> tuple[float, fl
 
 
 def archiver_usage(client: stoa.LocalClient) -> tuple[float, float]:
-    process = Path(
-        "/proc", subprocess.check_output(["pgrep", "-f", f"_archiver {client.directory} "], text=True).strip()
-    )
+    cluster = (client.directory / "lock").read_text().strip()
+    process = Path("/proc", subprocess.check_output(["pgrep", "-P", cluster, "-f", "stoa.offline"], text=True).strip())
     fields = (process / "stat").read_text().rpartition(") ")[2].split()
     peak_kib = int((process / "status").read_text().split("VmHWM:")[1].split()[0])
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK"), peak_kib / 1024

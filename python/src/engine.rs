@@ -4,8 +4,8 @@
 //! A background "keeper" thread drives it between calls, to send pings, and while asyncio calls are in flight.
 
 use std::ops::{Deref, DerefMut};
-use std::sync::Arc;
-use std::thread::{self, Thread};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::thread;
 use std::time::Duration;
 
 use pyo3::prelude::*;
@@ -21,7 +21,7 @@ const KEEPER_TURN: Duration = Duration::from_millis(1);
 
 pub struct Engine {
     runtime: Arc<Runtime>,
-    keeper: Thread,
+    keeper: Arc<Wakeup>,
     /// Each spawned call holds a receiver.
     calls: Arc<watch::Sender<()>>,
 }
@@ -31,16 +31,18 @@ impl Engine {
         let runtime = Arc::new(Builder::new_current_thread().enable_all().build()?);
         let calls = Arc::new(watch::Sender::new(()));
         let (driven, alive) = (runtime.clone(), Arc::downgrade(&calls));
-        let keeper = thread::Builder::new().name("stoa".into()).spawn(move || {
+        let keeper = Arc::<Wakeup>::default();
+        let wakeup = keeper.clone();
+        thread::Builder::new().name("stoa".into()).spawn(move || {
             while let Some(calls) = alive.upgrade() {
                 driven.block_on(async move {
                     stoa_env::sleep(KEEPER_TURN).await;
                     calls.closed().await;
                 });
-                thread::park_timeout(KEEPER_PAUSE);
+                wakeup.wait(KEEPER_PAUSE);
             }
         })?;
-        Ok(Arc::new(Self { runtime, keeper: keeper.thread().clone(), calls }))
+        Ok(Arc::new(Self { runtime, keeper, calls }))
     }
 
     /// Runs `call` to completion without the GIL. The call is cancelled if a signal handler raises.
@@ -61,8 +63,29 @@ impl Engine {
             call.await;
             drop(in_flight);
         });
-        self.keeper.unpark();
+        self.keeper.send();
         task.abort_handle()
+    }
+}
+
+/// Like parking a thread, which on macOS uses libdispatch. A forked child must not use that.
+#[derive(Default)]
+struct Wakeup {
+    is_sent: Mutex<bool>,
+    sent: Condvar,
+}
+
+impl Wakeup {
+    fn send(&self) {
+        if !std::mem::replace(&mut *self.is_sent.lock().unwrap_or_else(PoisonError::into_inner), true) {
+            self.sent.notify_one();
+        }
+    }
+
+    fn wait(&self, limit: Duration) {
+        let is_sent = self.is_sent.lock().unwrap_or_else(PoisonError::into_inner);
+        let waited = self.sent.wait_timeout_while(is_sent, limit, |is_sent| !*is_sent);
+        *waited.unwrap_or_else(PoisonError::into_inner).0 = false;
     }
 }
 

@@ -26,9 +26,9 @@ DOUBLED = [stoa.OnDemandFeature("left", "budget - 2 * price")]
 REQUEST = "a", [1], {"budget": 5.0}
 
 
-def failure(client, *arguments):
+def output(client, *arguments, status):
     done = subprocess.run([stoa._program.PROGRAM, *arguments], env=variables(client), capture_output=True, text=True)
-    assert done.returncode == 1, done
+    assert done.returncode == status, done
     return done.stdout + done.stderr
 
 
@@ -63,6 +63,8 @@ def test_an_identical_view_continues_the_log_while_the_node_remembers_the_droppe
     client.apply(replace(shop.definition, logging=False))
     client.apply(shop.definition)
     client.drop("view", shop.view.name)
+    with pytest.raises(stoa.Conflict, match="the same one with `logging`"):
+        client.apply(replace(shop.definition, logging=False))
     client.apply(shop.definition)
     shop.view = client.view(shop.definition)
     shop.serve([("b", *REQUEST[1:])])
@@ -82,9 +84,11 @@ def test_a_restore_does_not_put_another_view_over_a_log(new_shop, client):
     client.drop("view", shop.view.name)
     client.apply(changed := replace(shop.definition, on_demand=DOUBLED, logging=True))
     restore = "restore", "backups", "--project", shop.project, "--overwrite", "--yes"
-    refusal = failure(client, *restore)
+    refusal = output(client, *restore, status=1)
     assert "its log has the rows of the current definition" in refusal
-    client.apply(replace(changed, logging=False))
+    client.drop("view", shop.view.name)
+    refusal = output(client, *restore, status=1)
+    assert "has a log with the rows of another definition" in refusal
     follow(client, refusal)
     command(client, *restore)
     assert "2 * price" not in command(client, "describe", shop.view.name)
@@ -96,8 +100,8 @@ def test_commands_name_a_log_and_say_what_a_drop_does_to_it(new_shop, client):
     table = client.group(shop.log).history.location
     described = json.loads(command(client, "describe", shop.view.name, "--json"))
     assert described["log"] == {"group": shop.log, "logging": True}
-    assert "remove `logging` from the view first" in failure(client, *dry_run, shop.log)
-    assert "no logged row" in failure(client, "statistics", shop.view.name, "--log", "--model", "mistyped")
+    assert "remove `logging` from the view first" in output(client, *dry_run, shop.log, status=0)
+    assert "no logged row" in command(client, "statistics", shop.view.name, "--log", "--model", "mistyped")
 
     client.apply(replace(shop.definition, logging=False))
     assert f"{shop.log} (logging is off)" in command(client, "describe", shop.view.name)

@@ -36,7 +36,7 @@ def test_plans_count_the_rows_that_they_delete(cluster: Cluster) -> None:
 
     empty = cluster.definitions(project("shop"))
     refused = cluster.run("drop", "group", "shop/scores@1", "--dry-run")
-    assert refused.code == 1 and "deletes 102 rows" in refused.output and "is read by views" in refused.output
+    assert refused.code == 0 and "deletes 102 rows" in refused.output and "is read by views" in refused.output
     assert "deletes 102 rows" in cluster.must("plan", empty, "--delete")
     assert "deletes 102 rows" in cluster.must("apply", empty, "--delete")
     missing = cluster.run("drop", "group", "shop/scores@1", "--dry-run")

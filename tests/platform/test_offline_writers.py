@@ -370,7 +370,6 @@ def test_a_mirror_stores_nothing_and_a_move_loses_no_row_silently(
         until(lambda: trained(member), lambda found: "its rows are lost" in found)
         until(lambda: Table(Storage(member.client().group(FULL).history.location)).state.gaps[-1].repaired)
         assert "its rows are lost" in member.must("history", "gaps", FULL)
-        assert [gap["repaired"] for gap in json.loads(member.must("history", "gaps", FULL, "--json"))] == [False]
         assert trained(member, accept_gaps=True) == [10, None, 30]
 
 

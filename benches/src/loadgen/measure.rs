@@ -175,6 +175,7 @@ pub mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
     async fn server_cpu_per_request_agrees_with_its_share_of_a_core() {
         // This process is also the server, so both have the same CPU time.
         let found = closed(Arc::new(Busy), 2, Duration::from_millis(500), &[std::process::id()]).await.unwrap();

@@ -20,7 +20,7 @@ pub(crate) enum Origin {
 
 /// An entry of a directory.
 pub(crate) enum Entry {
-    Local(fs::DirEntry),
+    Local(Box<fs::DirEntry>),
     /// A name, and a size unless it is a directory.
     Remote(String, Option<u64>),
 }
@@ -94,7 +94,7 @@ impl Origin {
 
     pub fn list(&self, directory: &Path) -> io::Result<Vec<Entry>> {
         match self {
-            Self::Local => fs::read_dir(directory)?.map(|entry| entry.map(Entry::Local)).collect(),
+            Self::Local => fs::read_dir(directory)?.map(|entry| Ok(Entry::Local(entry?.into()))).collect(),
             Self::Remote(load) => {
                 Ok(load.list(directory)?.into_iter().map(|(name, bytes)| Entry::Remote(name, bytes)).collect())
             }

@@ -171,6 +171,9 @@ def _spawn(command: list[str], stdin: int, log: IO[bytes]) -> subprocess.Popen[b
     specs = map(find_spec, ("stoa", *_OFFLINE_PACKAGES))
     roots = [str(Path(spec.origin).absolute().parents[1]) for spec in specs if spec and spec.origin]
     path = os.pathsep.join([*filter(os.path.isabs, sys.path[1:]), *roots])
+    environment = os.environ | {"STOA_PYTHON": sys.executable, "PYTHONPATH": path}
+    if kafka_config := environment.get("STOA_KAFKA_CONFIG"):
+        environment["STOA_KAFKA_CONFIG"] = os.path.abspath(kafka_config)
     return subprocess.Popen(
         command,
         stdin=stdin,
@@ -178,7 +181,7 @@ def _spawn(command: list[str], stdin: int, log: IO[bytes]) -> subprocess.Popen[b
         stderr=log,
         # Python 3.10 ignores PYTHONSAFEPATH, and would import modules from the notebook's directory.
         cwd="/" if sys.version_info < (3, 11) else None,
-        env=os.environ | {"STOA_PYTHON": sys.executable, "PYTHONPATH": path},
+        env=environment,
         # Interrupting a notebook cell must not send it SIGINT.
         start_new_session=True,
     )

@@ -236,7 +236,7 @@ impl SnapshotStore {
     /// is retried by a later sweep or at startup.
     async fn sweep(&self, inventory: &mut Inventory) {
         for mut handle in std::mem::take(&mut inventory.superseded) {
-            if Arc::strong_count(&handle.in_use) > 1 {
+            if Arc::get_mut(&mut handle.in_use).is_none() {
                 inventory.superseded.push(handle);
             } else if let Err(error) = self.retire(&mut handle.dir).await
                 // If the directory is gone, it was removed, even if an earlier call reported an error.

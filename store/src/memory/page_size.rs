@@ -18,7 +18,8 @@ impl PageSize {
             bytes.is_power_of_two() && (SMALL_PAGE_BYTES..=HUGE_PAGE_BYTES).contains(&bytes),
             "pages of {bytes} bytes"
         );
-        Self(bytes)
+        // The build that tests the code for macOS uses the page size of Apple silicon.
+        Self(if cfg!(feature = "portable") { bytes.max(16 << 10) } else { bytes })
     }
 
     /// The sizes that this system can simulate, which are the multiples of its own.

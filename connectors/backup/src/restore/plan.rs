@@ -110,7 +110,7 @@ pub(super) fn plan(
                 return Ok(action);
             }
             check_placement(&entry, target)?;
-            check_log(&entry, &existing)?;
+            check_log(&entry, saved, &existing)?;
             for extensions in extensions.values() {
                 extensions.check(&entry.definition).map_err(|error| format!("cannot be restored: {error}"))?;
             }
@@ -305,15 +305,31 @@ fn resolve(
 }
 
 /// A restore keeps the rows of a log, so they must not get another view.
-fn check_log(entry: &CatalogEntry, existing: &BTreeMap<DefinitionId, &CatalogEntry>) -> Result<(), String> {
+fn check_log(
+    entry: &CatalogEntry,
+    saved: &[CatalogEntry],
+    existing: &BTreeMap<DefinitionId, &CatalogEntry>,
+) -> Result<(), String> {
     let id = entry.definition.id();
     let DefinitionId::Of(Subject::View(view)) = &id else { return Ok(()) };
-    let (log, differs) = (log_name(view), existing.get(&id).is_some_and(|old| old.definition != entry.definition));
-    match existing.get(&DefinitionId::Of(Subject::Group(log.clone()))).map(|of| &of.definition) {
-        Some(Definition::Group(group)) if differs && group.entity == LOG_ENTITY => Err(format!(
+    let name = log_name(view);
+    let log = existing.get(&DefinitionId::Of(Subject::Group(name.clone())));
+    let Some(log) = log.filter(|of| matches!(&of.definition, Definition::Group(group) if group.entity == LOG_ENTITY))
+    else {
+        return Ok(());
+    };
+    // A restored log has a new ID, and one that has gained columns has another definition.
+    let is_same_log = |of: &CatalogEntry| {
+        of.definition == log.definition || (of.definition.id() == log.definition.id() && of.group == log.group)
+    };
+    match existing.get(&id) {
+        Some(old) if old.definition != entry.definition => Err(format!(
             "differs from the backup, and its log has the rows of the current definition; first remove its `logging` \
-             and run `stoa drop group {log}`"
+             and run `stoa drop group {name}`"
         )),
+        None if !saved.iter().any(is_same_log) => {
+            Err(format!("has a log with the rows of another definition; first run `stoa drop group {name}`"))
+        }
         _ => Ok(()),
     }
 }

@@ -173,9 +173,11 @@ fn intermediate_cas_from_openssl_work_with_every_key_format() {
             cat root.pem key"#
         )
     };
-    if Command::new("openssl").arg("version").output().is_err() {
-        assert!(std::env::var_os("CI").is_none(), "openssl is missing");
-        return eprintln!("skipped: openssl is missing");
+    // LibreSSL and OpenSSL 1 lack some of these options.
+    let version = Command::new("openssl").arg("version").output().map(|done| done.stdout).unwrap_or_default();
+    if !version.starts_with(b"OpenSSL ") || version.starts_with(b"OpenSSL 1.") {
+        assert!(std::env::var_os("CI").is_none(), "OpenSSL 3 is missing");
+        return eprintln!("skipped: OpenSSL 3 is missing");
     }
     let decode = |script: String| {
         let output = Command::new("sh").args(["-c", &script]).output().unwrap();

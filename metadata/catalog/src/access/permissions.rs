@@ -311,6 +311,13 @@ impl Catalog {
                 &group.project,
             );
         }
+        // The archiver of a log must be able to finish its work after the view is dropped.
+        if group.is_log()
+            && self.may_write(principal, group.id).is_ok()
+            && self.denied_marked(principal, group).is_empty()
+        {
+            return Ok(());
+        }
         self.may_read(principal, group.id, &group.live_features().map(|(at, _)| at).collect::<Vec<_>>())
     }
 
@@ -326,10 +333,15 @@ impl Catalog {
 
     /// The positions of the personal features that the caller may not read.
     pub(crate) fn denied_personal(&self, principal: &Principal, group: &FeatureGroup) -> BTreeSet<u16> {
-        let is_permitted = |project: &str| self.may_read_personal(principal, project);
-        if self.denying_owner(principal, group).is_some() {
-            return (0..group.features.len() as u16).collect();
+        match self.denying_owner(principal, group) {
+            Some(_) => (0..group.features.len() as u16).collect(),
+            None => self.denied_marked(principal, group),
         }
+    }
+
+    /// Like [`Self::denied_personal`], but only the features that are marked as personal.
+    fn denied_marked(&self, principal: &Principal, group: &FeatureGroup) -> BTreeSet<u16> {
+        let is_permitted = |project: &str| self.may_read_personal(principal, project);
         if group.is_log() {
             // The projects that own the features decide, as they do for the view. The log can outlast them.
             let is_denied =

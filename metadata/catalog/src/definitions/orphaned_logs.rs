@@ -4,7 +4,8 @@
 
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
-use stoa_protocol::logging::{STATUSES, log_name};
+use stoa_protocol::extension::{ExtensionMap, Extensions};
+use stoa_protocol::logging::{Logging, STATUSES, log_name};
 use stoa_protocol::revocation::RuleKind;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup};
 
@@ -21,6 +22,7 @@ impl Catalog {
     pub fn check_views_of_logs(
         &self,
         (definitions, deleted): (&[&Definition], &[DefinitionId]),
+        extensions: &ExtensionMap,
         earlier: &[&Self],
     ) -> Result<(), ErrorBody> {
         let kept_log = |view: &FullName| {
@@ -35,12 +37,14 @@ impl Catalog {
             let mut with_log =
                 std::iter::once(self).chain(earlier.iter().copied()).filter(|of| of.group(log.id).is_some());
             let logged = with_log.find_map(|catalog| catalog.view_of(view));
-            if logged.is_none_or(|known| known.to_definition() != **definition) {
+            // Only `logging` brings the log's personal marks up to date.
+            let logs = extensions.get(&Subject::View(view.clone())).is_some_and(Extensions::has::<Logging>);
+            if !logs || logged.is_none_or(|known| known.to_definition() != **definition) {
                 let which = if logged.is_some() { "a different" } else { "an earlier, unknown" };
                 let log = log.full_name();
                 let message = format!(
-                    "cannot create view {view}, because its log {log} has the rows of {which} definition. Use a new \
-                     version, or first run `stoa drop group {log}`, which leaves the log's table in its storage"
+                    "cannot create view {view}, because its log {log} has the rows of {which} definition. Only the same \
+                     one with `logging` continues it. Use a new version, or first run `stoa drop group {log}`, which leaves the log's table in its storage"
                 );
                 return reject(ErrorCode::Conflict, message);
             }

@@ -162,15 +162,15 @@ impl DropCommand {
         ensure!(!asks || agrees(&format!("Drop {label}?"))?, "nothing was dropped");
         let loss = Loss::of_drop(&client, &what).await;
         if dry_run {
-            // The count is of use even if the drop is refused until something else is dropped.
-            if let Some(loss) = &loss {
-                print_line(&format!("{label}: the drop {loss}; dry run, nothing was dropped"))?;
-            }
-            warn(&client.review_drop(&what, DROP_DEADLINE).await?.warnings);
-            return match loss {
-                Some(loss) => Ok(loss.count().is_none().into()),
-                None => print_line(&format!("{label}: dry run, nothing was dropped")).map(|()| 0),
+            let review = client.review_drop(&what, DROP_DEADLINE).await;
+            let Some(loss) = loss else {
+                warn(&review?.warnings);
+                return print_line(&format!("{label}: dry run, nothing was dropped")).map(|()| 0);
             };
+            // The count is of use even if something else must be dropped first.
+            warn(&review.map_or_else(|error| vec![format!("the drop would fail now: {error}")], |of| of.warnings));
+            print_line(&format!("{label}: the drop {loss}; dry run, nothing was dropped"))?;
+            return Ok(loss.count().is_none().into());
         }
         let review = review_drop(&client, &what, REVIEW_DEADLINE).await;
         let answer = client.drop(&what, DROP_DEADLINE).await?;

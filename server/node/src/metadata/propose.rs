@@ -55,10 +55,10 @@ impl Metadata {
     ) -> Result<Vec<u8>, ErrorBody> {
         let deadline = self.ctx.now().plus(timeout);
         self.check_holds(&command)?;
-        self.check_views_of_logs(&command)?;
         self.await_first_timeline(timeout).await;
         self.wait_for_upgrade(&command, deadline.since(self.ctx.now())).await;
         Box::pin(self.mark_logs_before(&command, deadline.since(self.ctx.now()))).await?;
+        self.check_views_of_logs(&command)?;
         let before = (!matches!(command, MetadataCommand::Record(_))).then(|| self.ctx.state());
         let response = self.propose_once(command, Attempt { timeout: deadline.since(self.ctx.now()), id }).await?;
         if let Some(before) = before {

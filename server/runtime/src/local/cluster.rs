@@ -128,8 +128,10 @@ impl LocalCluster {
 
     /// Creates the directory and configuration files and reserves the ports, without starting any node.
     pub fn prepare(options: LocalClusterOptions) -> anyhow::Result<Self> {
-        // This process has the clients of all nodes.
-        stoa_env::os::raise_open_files_limit();
+        if stoa_env::os::IS_PORTABLE {
+            // This process has the clients of all nodes, and macOS allows it 256 files.
+            stoa_env::os::raise_open_files_limit();
+        }
         let mut dir = tempfile::Builder::new().prefix(&format!("stoa-{}-", options.name)).tempdir()?;
         if options.files == Files::Keep {
             dir.disable_cleanup(true);

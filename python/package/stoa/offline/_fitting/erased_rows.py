@@ -28,6 +28,9 @@ def erased_rows(link: Link, training: TrainingSet) -> NDArray[np.bool_]:
             unknown.add(name)
         else:
             erased[_with_erased_keys(link, training, role)] = True
+    if not erased.any():
+        # The erasure may have been lifted.
+        unknown.update(training._erased_groups)
     warn_of_erased_rows(sorted(unknown), stacklevel=7)
     return erased
 
@@ -36,8 +39,8 @@ def warn_of_erased_rows(groups: Sequence[str], stacklevel: int) -> None:
     if groups:
         warnings.warn(
             f"keys were erased from {', '.join(groups)} after the training set was saved, and their rows count as "
-            "nulls unless rows= leaves them out. They cannot be found on Spark, through a link, or without a role in "
-            "the feature group's project",
+            "nulls unless rows= leaves them out. They cannot be found on Spark, through a link, after the erasure "
+            "is lifted, or without a role in the feature group's project",
             stacklevel=stacklevel,
         )
 

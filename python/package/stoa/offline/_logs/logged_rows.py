@@ -132,10 +132,13 @@ class LoggedRows:
             pc.take(list(_STATUSES.values()), found), pc.if_else(rows[name].is_null(), "null", "present")
         )
 
+    @property
+    def no_rows_message(self) -> str:
+        return f"no logged row of {self.name} is in this period; check start (--start) and model (--model)"
+
     def sample(self, count: int) -> tuple[LogTrainingSet, int]:
         """Up to `count` random rows, and the number of all. Only the values of those rows are read."""
-        if not len(rows := self.read([])):
-            raise NotFound(f"no logged row of {self.name} is in this period; check start (--start) and model (--model)")
+        rows = self.read([])
         chosen = np.sort(np.random.default_rng().choice(len(rows), min(count, len(rows)), replace=False))
 
         def parts() -> Iterator[pa.Table]:

@@ -54,6 +54,8 @@ def sample(logged: LoggedRows, names: Sequence[str]) -> dict[str, Any]:
                 encoded = _encoded(values, types[name])
                 columns[name] = {"name": name, "type": types[name], "population": total, "values": encoded}
     notes = [f"Features with a hidden key are left out: {', '.join(omitted)}."] * bool(omitted)
+    if not total:
+        notes.append(f"Nothing was compared: {logged.no_rows_message}.")
     return {"columns": [columns[name] for name in wanted if name in columns], "notes": notes}
 
 

@@ -13,7 +13,7 @@ import pyarrow.compute as pc
 from ..._inputs import to_python
 from ..._progress import Meter
 from ..._terminal import join_lines, print_text
-from ...errors import InvalidInput
+from ...errors import InvalidInput, NotFound
 from .._erasure.pending_erasures import hide_erased
 from .._queries.visibility import Visibility
 from .._tables.locate import current_tables
@@ -107,6 +107,8 @@ def compare(logged: LoggedRows, count: int) -> Skew:
         raise InvalidInput(f"the sample has {count} rows; expected 1 to {KEYS_MAX:,}")
     definition = authorize(logged.require_view(), as_served=True)
     sample, total = logged.sample(count)
+    if not total:
+        raise NotFound(logged.no_rows_message)
     differences = list(_Recomputation(logged, definition, sample.to_arrow()).differences())
     counts = Counter(one.feature for one in differences)
     shares = {name: counts[name] / len(sample) for name in logged.features}

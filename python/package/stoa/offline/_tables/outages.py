@@ -43,22 +43,23 @@ class Outage(NamedTuple):
 
 
 class OfflineGap(HistoryGap):
-    """A gap while the feature group was offline-only. No baseline has its rows, so it is never `repaired`."""
+    """A gap while the feature group was offline-only. No baseline has its rows."""
 
     def _status(self) -> str:
         return "offline-only, so its rows are lost"
 
 
 def reported_gaps(table: Table) -> list[HistoryGap]:
-    """The gaps as users see them. In the table's state, `repaired` only says that no baseline is due."""
+    """The gaps as users see them."""
     state = table.state
-    outages = _saved(table.storage) if state.gaps else []
+    # Other outages begin at an uncertain time.
+    outages = [one for one in _saved(table.storage) if one.served_us == one.unserved_us] if state.gaps else []
 
     def was_offline(gap: HistoryGap) -> bool:
-        overlaps = (one.unserved_us <= gap.until_us and (gap.since_us or 0) < one.end_us(state) for one in outages)
+        overlaps = (one.unserved_us <= gap.until_us and gap.until_us <= one.end_us(state) for one in outages)
         return gap.cause not in ("inherited", "rebuild") and any(overlaps)
 
-    return [OfflineGap(**vars(gap) | {"repaired": False}) if was_offline(gap) else gap for gap in state.gaps]
+    return [OfflineGap(**vars(gap)) if was_offline(gap) else gap for gap in state.gaps]
 
 
 def outages_of(table: Table) -> list[Outage]:
