@@ -127,6 +127,10 @@ def test_a_new_mark_closes_a_log_whose_view_was_dropped(cluster, source):
         eventually(lambda: not is_allowed(reader))
     with late.connect(key_of(cluster, name, "own", "reader")) as listed:
         assert is_allowed(listed) == (source == "own")
+    with late.connect(key_of(cluster, name, "archiver", "writer")) as archiver:
+        assert not is_allowed(archiver)
+        log = next(one for one in archiver._link.connection().histories() if one["group"] == f"{name}/fit_log@1")
+        assert log["may_archive"]
     assert is_allowed(cluster)
 
 

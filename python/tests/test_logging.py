@@ -123,6 +123,18 @@ def test_an_answer_of_several_multi_gets_keeps_its_order(shop):
     assert rows == [(0, 8999, 8999), (1, 1, 1), (2, 2, 2), (3, 4096, 4096)]
 
 
+def test_a_request_larger_than_a_batch_keeps_its_values(new_shop):
+    titles = [None if item % 7 == 0 else str(item % 10) * (30_000 + item) for item in range(150)]
+    doubled = [stoa.OnDemandFeature("doubled", "title || title")]
+    shop = new_shop(items={"item": range(150), "price": range(150), "title": titles}, on_demand=doubled)
+    with shop.view.logger() as logger:
+        answer = shop.get(range(150))
+        logger.log(answer, "large", np.arange(150), keys={"shopper": None})
+        assert logger.flush().logged == 150
+    served = [(at, at, row["title"], row["doubled"]) for at, row in enumerate(answer.to_arrow().to_pylist())]
+    assert sorted(shop.rows("log_position", "prediction", "title", "doubled")) == served
+
+
 def test_a_forked_process_logs_its_own_rows_and_flushes_at_exit(shop):
     shop = shop()
     with shop.view.logger() as logger:
@@ -174,14 +186,14 @@ def test_an_open_logger_follows_the_setting_and_a_wider_type(shop, client):
 
 
 def test_the_example_of_the_guide(client):
-    page = (ROOT / "docs/guides/logging.md").read_text().replace("shop", "guide")
+    page = (ROOT / "docs/guides/logging.md").read_text().replace("shop", "served")
     # Other tests define entities with the guide's names.
     page = page.replace("[product]", "[guide_product]").replace("[customer]", "[guide_customer]")
     product, customer = (stoa.Entity(f"guide_{name}", keys={f"{name}_id": "Int64"}) for name in ("product", "customer"))
     products = stoa.FeatureGroup(
-        "products", project="guide", entity=product, features=[stoa.Feature("price", "Float64")]
+        "products", project="served", entity=product, features=[stoa.Feature("price", "Float64")]
     )
-    client.apply(stoa.Project("guide"), product, customer, products)
+    client.apply(stoa.Project("served"), product, customer, products)
     client.apply(re.search(r"(?s)```yaml\n(.*?)```", page)[1].replace("sample: 0.1", "sample: 1"))
     client.group(products).write({"product_id": [1, 2, 3], "price": [3.0, 1.0, 2.0]})
 
@@ -193,9 +205,9 @@ def test_the_example_of_the_guide(client):
     exec(re.search(r"(?s)```python\n(.*?)```", page)[1], names)
     assert names["rank"]("r1", 7, [1, 2, 3]) == [1, 3, 2]
     names["logger"].close()
-    rows = client.group("guide/rank_log@1").history.read(progress=False).to_arrow().to_pydict()
+    rows = client.group("served/rank_log@1").history.read(progress=False).to_arrow().to_pydict()
     assert (rows["product_id"], rows["score"], set(rows["customer_id"])) == ([1, 3, 2], [3.0, 2.0, 1.0], {7})
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
-        client.drop("view", "guide/rank@1")
-        client.drop("group", "guide/rank_log@1")
+        client.drop("view", "served/rank@1")
+        client.drop("group", "served/rank_log@1")

@@ -110,7 +110,7 @@ group, row = stoa.local(sys.argv[1]).group(sys.argv[2]), {"id": [1], "x": [1]}
 entered, sleep_with_gil = threading.Event(), ctypes.PyDLL(None).usleep
 
 def before_call(frame, event, function):
-    if event == "c_call" and (frame.f_code.co_name, function.__name__) == ("write_batch", "write"):
+    if event == "c_call" and (frame.f_code.co_name, function.__name__) == ("blocking", "write"):
         # The main thread preempts this one exactly when the extension first releases the GIL.
         os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
         sys.setswitchinterval(60)
