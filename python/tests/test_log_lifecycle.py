@@ -82,7 +82,7 @@ def test_a_restore_does_not_put_another_view_over_a_log(new_shop, client):
     shop = new_shop(logging=None)
     command(client, "backup", "backups", "--project", shop.project)
     client.drop("view", shop.view.name)
-    client.apply(changed := replace(shop.definition, on_demand=DOUBLED, logging=True))
+    client.apply(replace(shop.definition, on_demand=DOUBLED, logging=True))
     restore = "restore", "backups", "--project", shop.project, "--overwrite", "--yes"
     refusal = output(client, *restore, status=1)
     assert "its log has the rows of the current definition" in refusal

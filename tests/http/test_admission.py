@@ -70,10 +70,10 @@ class Teams:
         assert [row["values"]["n"] for row in read.json()["rows"]] == list(range(4000))
 
     @contextmanager
-    def sent(self, method: str, path: str, key: str, body: bytes, length: int) -> Iterator[socket.socket]:
-        """A connection that has announced a body of `length` bytes, and sent only `body`."""
+    def sent(self, method: str, path: str, key: str, body: bytes, length: int, more: str = "") -> Iterator[socket.socket]:
+        """A connection that has announced a body of `length` bytes, and sent only `body`. `more` has headers."""
         with socket.create_connection(("127.0.0.1", self.cluster.ports[1]), timeout=60) as connection:
-            head = f"{method} {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {key}\r\n"
+            head = f"{method} {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {key}\r\n{more}"
             connection.sendall(f"{head}Content-Length: {length}\r\n\r\n".encode() + body)
             yield connection
 
@@ -227,10 +227,12 @@ def test_unread_responses_block_only_their_own_project(teams: Teams) -> None:
     body = json.dumps(ONE | {"keys": {"id": [2] * 200}}).encode()
 
     def large(held: ExitStack) -> int:
-        return status_of(held.enter_context(teams.sent("POST", f"{TEXTS}/read", teams.lab, body, len(body))))
+        # On a busy machine, the default deadline would end the read before it has a response to hold.
+        request = teams.sent("POST", f"{TEXTS}/read", teams.lab, body, len(body), "Stoa-Deadline-Ms: 30000\r\n")
+        return status_of(held.enter_context(request))
 
     with ExitStack() as held:
-        assert 503 in (large(held) for _ in range(8))
+        assert next((status for _ in range(8) if (status := large(held)) != 200), 200) == 503
         teams.assert_shop_is_served()
     with ExitStack() as held:
         until("the share to be free again", lambda: large(held) == 200)
