@@ -16,27 +16,16 @@ from pathlib import Path
 import pytest
 
 from dev_terminal import dev_terminal
+from page_blocks import run, run_console
 from ports import free_ports
 
 ROOT = Path(__file__).parents[2]
 EXAMPLE = ROOT / "examples/tutorial"
 PAGE = (ROOT / "docs/tutorial.md").read_text()
-# Includes the first download of Kafka.
-COMMAND_SECONDS_MAX = 600
 
 
 def blocks(text):
     return re.findall(r"```(\w*)\n(.*?)```", text, re.DOTALL)
-
-
-def run(command, shown=()):
-    done = subprocess.run(["bash", "-c", command], capture_output=True, text=True, timeout=COMMAND_SECONDS_MAX)
-    output = done.stdout + done.stderr
-    assert done.returncode == int(command.partition("# exit status ")[2] or 0), f"{command}\n{output}"
-    remaining = iter(output.splitlines())
-    for line in shown:
-        pattern = ".*".join(map(re.escape, line.split("…")))
-        assert any(re.fullmatch(pattern, actual) for actual in remaining), f"{command}\nlacks: {line}\n{output}"
 
 
 def test_the_tutorial_quotes_its_definitions():
@@ -73,8 +62,7 @@ def test_the_tutorial_prints_what_it_shows(here, monkeypatch):
                     assert command == "dev"
                     dev = stack.enter_context(dev_terminal(program, *options, "--http", http_port))
                 elif language == "console":
-                    for command, *shown in map(str.splitlines, re.split(r"(?m)^\$ ", code)[1:]):
-                        run(command, shown)
+                    run_console(code)
                 elif language == "python":
                     printed = subprocess.check_output([sys.executable, "-c", code], text=True)
                 elif language == "text":
