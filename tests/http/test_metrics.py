@@ -12,9 +12,15 @@ import yaml
 from cluster import REPOSITORY, Cluster, until
 from dev_cluster import DevCluster
 
+
+def read_rules(path):
+    return [rule for group in yaml.safe_load(path.read_text())["groups"] for rule in group["rules"]]
+
+
 PROMETHEUS = REPOSITORY / "deploy/prometheus"
 DASHBOARD = json.loads((REPOSITORY / "deploy/grafana/stoa.json").read_text())
-RULES = [rule for group in yaml.safe_load((PROMETHEUS / "alerts.yml").read_text())["groups"] for rule in group["rules"]]
+RULES = read_rules(PROMETHEUS / "alerts.yml")
+CONTROLLER_RULES = read_rules(REPOSITORY / "deploy/helm/stoa/files/controller-alerts.yml")
 RUNBOOK = "docs/operations/runbook.md"
 LEVELS = {"local": {}, "bounded": {"max_staleness_ms": 600_000}, "linearizable": {"linearizable": True}}
 RANK, PRICES = "shop/rank@1", "shop/prices@1"
@@ -132,10 +138,14 @@ def test_every_alert_fires_when_it_should_and_says_what_to_do():
 
 
 def test_every_alert_links_to_its_own_runbook_section() -> None:
-    sections = re.findall(r"^### (\w+)\n\n[^#\s]", (REPOSITORY / RUNBOOK).read_text(), re.MULTILINE)
-    assert sorted(sections) == sorted(rule["alert"] for rule in RULES)
-    for rule in RULES:
-        assert rule["annotations"]["runbook"] == f"{RUNBOOK}#{rule['alert'].lower()}"
+    rules = RULES + CONTROLLER_RULES
+    sections = re.findall(r"(?m)^### (\w+)\n\n((?:[^#\n].*\n)*)", (REPOSITORY / RUNBOOK).read_text())
+    assert sorted(name for name, _ in sections) == sorted(rule["alert"] for rule in rules)
+    for rule in rules:
+        name, severity = rule["alert"], rule["labels"]["severity"]
+        assert rule["annotations"]["runbook"] == f"{RUNBOOK}#{name.lower()}"
+        parts = re.findall(r"(?m)^- (\*\*.*?:\**) \S", dict(sections)[name])
+        assert parts == [f"**Impact** ({severity}):", "**Remedy:**", "**Check:**"], name
 
 
 def test_the_runbook_explains_every_fault_cause(served: str) -> None:

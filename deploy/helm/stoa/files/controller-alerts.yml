@@ -9,7 +9,7 @@ groups:
         annotations:
           summary: No controller is active in {{ $labels.namespace }}.
           description: Nodes keep serving, but upgrades, scaling, volume growth and certificate renewal have stopped.
-          runbook: docs/operations/kubernetes.md
+          runbook: docs/operations/runbook.md#stoacontrollerdown
 
       - alert: StoaControllerWarning
         expr: max without (instance) (stoa_controller_warning) == 1
@@ -18,4 +18,4 @@ groups:
         annotations:
           summary: The controller in {{ $labels.namespace }} reports {{ $labels.reason }}.
           description: Run `kubectl events --types Warning` in that namespace for the details.
-          runbook: docs/operations/kubernetes.md
+          runbook: docs/operations/runbook.md#stoacontrollerwarning
