@@ -20,7 +20,6 @@ EXAMPLES = Path(__file__).parents[1] / "examples"
 
 def test_the_manual_defines_writes_and_reads() -> None:
     code = (EXAMPLES.parents[1] / "docs/guides/python.md").read_text().split("```python\n")[1].split("```")[0]
-    assert code in (EXAMPLES.parents[1] / "README.md").read_text()
     assert subprocess.check_output([sys.executable, "-c", code], text=True).split() == [
         "price",
         "0",
@@ -28,6 +27,12 @@ def test_the_manual_defines_writes_and_reads() -> None:
         "1",
         "NaN",
     ]
+
+
+def test_the_readme_serves_a_feature_and_builds_a_training_set() -> None:
+    page = (EXAMPLES.parents[1] / "README.md").read_text()
+    code, shown = (page.split(f"```{language}\n")[1].split("```")[0] for language in ("python", "text"))
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == shown
 
 
 @pytest.mark.full
