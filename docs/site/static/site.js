@@ -1,6 +1,13 @@
 // The excerpts in search results are fetched, which browsers do not allow from the file system.
 if (location.protocol === "file:") DOCUMENTATION_OPTIONS.SHOW_SEARCH_SUMMARY = false;
 
+// The navigation is longer than the screen.
+const current = document.querySelector(".sidebar-tree .current-page");
+if (current) {
+  const top = current.getBoundingClientRect().top - innerHeight / 2;
+  document.querySelector(".sidebar-scroll").scrollTo({ top, behavior: "instant" });
+}
+
 // Labels each cell with the heading of its column, for the narrow layout in site.css.
 for (const cell of document.querySelectorAll("table.docutils td")) {
   const heading = cell.closest("table").rows[0].cells[cell.cellIndex].textContent.trim();
