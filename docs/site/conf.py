@@ -1,6 +1,9 @@
 """The Sphinx configuration. `build` runs Sphinx on the pages that `pages.py` has prepared."""
 
 import gc
+from functools import cache
+from typing import Any
+from unittest.mock import patch
 
 # By default, half of the build time goes to garbage collection.
 gc.set_threshold(1_000_000)
@@ -29,3 +32,21 @@ html_search_scorer = __file__.replace("conf.py", "search_scorer.js")
 html_copy_source = False
 html_show_copyright = False
 html_use_index = False
+
+
+def setup(app: Any) -> None:
+    """Speeds up the navigation. For each page, Sphinx would copy the sections of all pages, and then discard them."""
+
+    @cache
+    def titles() -> dict[str, Any]:
+        contents = {page: tree.deepcopy() for page, tree in app.env.tocs.items()}
+        for page, tree in contents.items():
+            if page not in app.env.toctree_includes:
+                for title in tree:
+                    del title[1:]
+        return contents
+
+    def use_titles(app: Any, page: str, template: str, context: dict[str, Any], document: Any) -> None:
+        context["toctree"] = patch.object(app.env, "tocs", titles())(context["toctree"])
+
+    app.connect("html-page-context", use_titles, priority=400)  # Before the theme's handler.
