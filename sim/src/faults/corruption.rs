@@ -25,7 +25,7 @@ use crate::storage::snapshots::{self, CorruptFile};
 
 /// How long after a restart the operator inspects the machine.
 const INSPECT_AFTER: Duration = Duration::from_secs(2);
-/// A node that is catching up may leave its snapshots' rows unread for 30 s (docs/reference/limits.md). This is that
+/// A node that is catching up may leave its snapshots' rows unread for 30 s. This is that
 /// time in halves of [`INSPECT_AFTER`].
 const HYDRATION_DELAY_POLLS: u32 = 30;
 /// Within this time, peers learn how far a node's log has advanced.
