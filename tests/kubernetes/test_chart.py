@@ -2,6 +2,7 @@
 
 import json
 import re
+import subprocess
 import tomllib
 
 import pytest
@@ -377,3 +378,15 @@ def test_alerts_and_worker_scaling_see_only_their_own_release(everything, need, 
     (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["rules.yml"], "tests": [test]}))
     assert "SUCCESS" in run(need("promtool"), "test", "rules", tmp_path / "test.yml")
     assert "StoaReadsSlow" not in rules
+
+
+def test_sigterm_during_the_start_script_stops_the_container(tmp_path):
+    """As PID 1, a shell without a handler would ignore the signal and start the node."""
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/identity").touch()
+    (tmp_path / "od").write_text("#!/bin/sh\nkill -TERM $SCRIPT_PID\n")
+    (tmp_path / "od").chmod(0o755)
+    script = (CHART / "files/start-node.sh").read_text().replace("/var/lib/stoa", str(tmp_path))
+    env = {"POD_NAME": "stoa-0", "POD_IP": "::1", "STOA_FIRST_NODE": "2", "STOA_REMOVED": "", "PATH": str(tmp_path)}
+    # The node is not on this PATH, so an attempt to start it fails.
+    assert subprocess.run(["/bin/sh", "-c", f"export SCRIPT_PID=$$\n{script}"], env=env).returncode == 0

@@ -1,5 +1,7 @@
 # Derives a node's settings from its pod, and starts it.
 set -eu
+# The kernel discards a signal to PID 1 that has no handler, and the kubelet sends SIGTERM only once.
+trap 'exit 0' TERM
 export STOA_NODE=$((STOA_FIRST_NODE + 3 * ${POD_NAME##*-}))
 case $POD_IP in
 *:*) export STOA_HOST="[$POD_IP]" STOA_ANY="[::]" ;;
