@@ -13,7 +13,7 @@ from kubernetes_cluster import sandbox, tools
 from kubernetes_cluster.control_plane import ControlPlane
 from kubernetes_cluster.kubelet import Kubelet
 
-from . import steps, workload
+from . import steps, workload_pod
 from .faults import FAULTS
 from .scenario import LENIENT, STRICT, Scenario
 from .steps.lifecycle import programs
@@ -75,8 +75,8 @@ def choose(options: argparse.Namespace) -> dict[str, list[steps.Step]]:
 
 
 def run(options: argparse.Namespace, plane: ControlPlane, kubelet: Kubelet) -> None:
-    plane.add_machine(workload.MACHINE, "a", {"unschedulable": True})
-    kubelet.add_image(workload.IMAGE, {"workload": Path(os.environ["STOA_WORKLOAD_PROGRAM"])})
+    plane.add_machine(workload_pod.MACHINE, "a", {"unschedulable": True})
+    kubelet.add_image(workload_pod.IMAGE, {"workload": Path(os.environ["STOA_WORKLOAD_PROGRAM"])})
     kubelet.add_image("stoa:old", programs())
     for namespace, chosen in choose(options).items():
         scenario = Scenario(plane, kubelet, namespace, options.seed, LENIENT if options.short else STRICT)

@@ -11,6 +11,7 @@ from kubernetes_cluster.control_plane import ControlPlane
 from kubernetes_cluster.kubelet import Kubelet
 from kubernetes_cluster.tools import tail, wait_for
 
+from . import workload_pod
 from .killer import Killer
 from .release import Release
 from .workload import Workload
@@ -79,7 +80,7 @@ class Scenario:
             pod.force_delete()
 
     def start_workload(self, pool: str) -> None:
-        self.workloads.append(Workload(self.plane, self.release, pool, self._read_deadline_ms))
+        self.workloads.append(workload_pod.start(self.plane, self.release, pool, self._read_deadline_ms))
 
     def wait(self, what: str, condition: Callable[[], T | None]) -> T:
         def checked() -> T | None:
@@ -124,12 +125,7 @@ class Scenario:
 
     def print_summary(self) -> None:
         for workload in self.workloads:
-            report = workload.ask()
-            print(
-                f"{workload.name}: {report['reads']} reads, {report['failed_reads'] - workload.excused_reads} failed "
-                f"({workload.excused_reads} more during full stops); {report['verified']} acknowledged rows verified, "
-                f"{report['lost']} lost; {report['unacknowledged']} rows not acknowledged"
-            )
+            print(workload.summary())
         memory = f"peak RSS {self._killer.peak_rss_kib / 1024:.0f} MiB (target: 64 MiB)"
         print(f"Controller: killed {self._killer.kills} times; {memory}", *self.figures, sep="\n")
 

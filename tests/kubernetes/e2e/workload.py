@@ -1,22 +1,15 @@
-"""Runs `deploy/controller/examples/workload.rs` as an application's pod, and checks its counters."""
+"""Checks the counters of `deploy/controller/examples/workload.rs`, wherever it runs."""
 
 import json
 import socket
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 
-from kubernetes_cluster.api import Json
-from kubernetes_cluster.control_plane import ControlPlane
-from kubernetes_cluster.dns import is_ready
-from kubernetes_cluster.sandbox import SCRATCH
-from kubernetes_cluster.tools import WAIT_SECONDS_MAX, wait_for
+from kubernetes_cluster.tools import wait_for
 
-from .release import Release
-
-IMAGE = "workload"
-# Reserved for workloads, so that no fault reaches them.
-MACHINE = "applications"
-
-_PORT = 9000
-_DEFINITIONS = """\
+PORT = 9000
+# A project in the pool of the same name.
+DEFINITIONS = """\
 kind: project
 name: {project}
 pool: {project}
@@ -43,27 +36,19 @@ features: [{{group: {project}/items@1, feature: value}}]
 
 
 class Workload:
-    def __init__(self, plane: ControlPlane, release: Release, pool: str, read_deadline_ms: int) -> None:
-        """Creates a project in `pool`, with the pool's name, and returns once reads and writes run."""
-        self.name = f"workload-{pool}".replace("_", "-")
+    def __init__(self, name: str, connect: Callable[[], AbstractContextManager[socket.socket]]) -> None:
+        """`connect` opens a connection to `PORT`. It must fail if the program has restarted."""
+        self.name = name
         self.excused_reads = 0
         self.slowest_read_ms = 0
-        definitions = SCRATCH / f"{self.name}.yaml"
-        definitions.write_text(_DEFINITIONS.format(project=pool))
-        release.stoa("apply", str(definitions))
-        command = ["workload", release.seeds, "/certs", pool, str(read_deadline_ms)]
-        plane.api.create(f"/api/v1/namespaces/{release.namespace}/pods", _manifest(self.name, command))
-        wait_for(self.name, lambda: (pod := release.get("pods", self.name)) and is_ready(pod))
-        self._pod = release.pods("workload")[self.name]
-        self._starts = self._pod.containers[0].starts
+        self._connect = connect
 
     def ask(self, command: str = "report") -> dict[str, int]:
         """Returns the counters. Wrong values and lost writes are never excused."""
-        with socket.create_connection((self._pod.network.ip, _PORT), WAIT_SECONDS_MAX) as connection:
+        with self._connect() as connection, connection.makefile() as response:
             connection.sendall(f"{command}\n".encode())
-            report: dict[str, int] = json.load(connection.makefile())
+            report: dict[str, int] = json.load(response)
         self.slowest_read_ms = max(self.slowest_read_ms, report["slowest_read_ms"])
-        assert self._pod.containers[0].starts == self._starts, f"{self.name} restarted and forgot its writes"
         assert not report["lost"], f"{self.name}: {report['lost']} acknowledged rows are lost"
         assert not report["wrong_reads"], f"{self.name}: {report['wrong_reads']} reads returned wrong values"
         return report
@@ -78,20 +63,10 @@ class Workload:
         wait_for("reads and writes", lambda: all(self.ask()[key] > before[key] for key in ("reads", "acknowledged")))
         wait_for("all rows to be verified", lambda: self.ask("verify")["verified"] > before["acknowledged"])
 
-
-def _manifest(name: str, command: list[str]) -> Json:
-    container = {
-        "name": "workload",
-        "image": IMAGE,
-        "command": command,
-        "volumeMounts": [{"name": "certs", "mountPath": "/certs"}],
-        "startupProbe": {"tcpSocket": {"port": _PORT}, "periodSeconds": 1, "failureThreshold": WAIT_SECONDS_MAX},
-        "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
-    }
-    spec = {
-        "nodeName": MACHINE,
-        "containers": [container],
-        "volumes": [{"name": "certs", "secret": {"secretName": "stoa-client-app"}}],
-        "securityContext": {"runAsNonRoot": True, "runAsUser": 2000, "seccompProfile": {"type": "RuntimeDefault"}},
-    }
-    return {"metadata": {"name": name, "labels": {"app.kubernetes.io/component": "workload"}}, "spec": spec}
+    def summary(self) -> str:
+        report = self.ask()
+        return (
+            f"{self.name}: {report['reads']} reads, {report['failed_reads'] - self.excused_reads} failed "
+            f"({self.excused_reads} more during full stops); {report['verified']} acknowledged rows verified, "
+            f"{report['lost']} lost; {report['unacknowledged']} rows not acknowledged"
+        )
