@@ -17,17 +17,17 @@ ZONE_LABEL = "topology.kubernetes.io/zone"
 HOSTNAME_LABEL = "kubernetes.io/hostname"
 MACHINES_PER_ZONE = 4
 
-# Not the node lifecycle controller, because the machines send no heartbeats.
-_CONTROLLERS = (
-    "cronjob,deployment,disruption,garbagecollector,job,namespace,persistentvolume-binder,podgc,pv-protection,"
-    "pvc-protection,replicaset,root-ca-cert-publisher,serviceaccount,statefulset"
-)
-
 
 class ControlPlane:
     """Runs inside the sandbox, and sets `KUBECONFIG` to a cluster administrator's credentials."""
 
     PROGRAMS = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl", "helm", "openssl")
+    # Not the node lifecycle controller, because the machines send no heartbeats.
+    CONTROLLERS = (
+        "cronjob,deployment,disruption,garbagecollector,job,namespace,persistentvolume-binder,podgc,pv-protection,"
+        "pvc-protection,replicaset,root-ca-cert-publisher,serviceaccount,statefulset"
+    )
+    API_SERVER_OPTIONS = ("--endpoint-reconciler-type=none",)
 
     def __init__(self, logs: Path) -> None:
         self.logs = logs
@@ -57,18 +57,17 @@ class ControlPlane:
             "--service-account-key-file=accounts.key",
             "--service-account-signing-key-file=accounts.key",
             "--service-cluster-ip-range=10.96.0.0/16",
-            "--endpoint-reconciler-type=none",
             "--disable-admission-plugins=TaintNodesByCondition",
             "--enable-priority-and-fairness=false",
+            *self.API_SERVER_OPTIONS,
         )
         wait_for("the API server", lambda: self._serves("/readyz"))
         self.api = Api(self.ca, self._token)
         common = (f"--kubeconfig={self.kubeconfig}", "--leader-elect=false", "--secure-port=0")
-        self._start("kube-controller-manager", *common, f"--controllers={_CONTROLLERS}", f"--root-ca-file={self.ca}")
+        controllers = f"--controllers={self.CONTROLLERS}"
+        self._start("kube-controller-manager", *common, controllers, f"--root-ca-file={self.ca}")
         self._start("kube-scheduler", *common)
-        for zone in ZONES:
-            for number in range(MACHINES_PER_ZONE):
-                self.add_machine(f"machine-{zone}{number}", zone)
+        self._add_machines()
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -104,6 +103,11 @@ class ControlPlane:
         for name, process in self._processes.items():
             assert process.poll() is None, f"{name} exited:\n{tail(self.logs / f'{name}.log')}"
 
+    def _add_machines(self) -> None:
+        for zone in ZONES:
+            for number in range(MACHINES_PER_ZONE):
+                self.add_machine(f"machine-{zone}{number}", zone)
+
     def _write_credentials(self) -> None:
         run("openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", self._state / "accounts.key")
         (self._state / "tokens.csv").write_text(f"{self._token},admin,admin,system:masters\n")
@@ -119,9 +123,12 @@ class ControlPlane:
         self.kubeconfig.touch(0o600)
         self.kubeconfig.write_text(json.dumps(config))
 
-    def _start(self, program: str, *arguments: str) -> None:
-        with (self.logs / f"{program}.log").open("wb") as log:
-            self._processes[program] = subprocess.Popen([program, *arguments], cwd=self._state, stdout=log, stderr=log)
+    def _start(self, program: str, *arguments: str, name: str = "") -> None:
+        name = name or program
+        with (self.logs / f"{name}.log").open("wb") as log:
+            self._processes[name] = subprocess.Popen(
+                [program, *arguments], cwd=self._state, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            )
 
     def _serves(self, path: str) -> bool:
         self.check()
