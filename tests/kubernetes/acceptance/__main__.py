@@ -1,0 +1,97 @@
+"""The command line. `deploy/acceptance.sh` documents it and provides the workload."""
+
+import argparse
+import os
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from contextlib import closing
+from pathlib import Path
+
+from e2e.release import CHART
+from kubernetes_cluster import tools
+
+from . import steps
+from .faults import FAULTS
+from .namespace import Namespace
+from .scenario import Scenario
+
+STEPS = {step.__name__: step for step in steps.ALL}
+
+
+def main() -> None:
+    options = parse_options()
+    if options.list:
+        for name, step in STEPS.items():
+            print(f"{name:20} {step.__doc__}")
+        print("Faults:", *FAULTS)
+        return
+    tools.extend_path()
+    if missing := [name for name in ("kubectl", "helm") if not shutil.which(name)]:
+        sys.exit(f"error: cannot find {', '.join(missing)}")
+    try:
+        context = tools.run("kubectl", "config", "current-context").strip()
+    except tools.CommandError as error:
+        sys.exit(f"error: {error}")
+    namespace = Namespace(context)
+    if not options.yes:
+        confirm(context, namespace)
+    # So that the namespace is also removed after SIGTERM.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    start = time.monotonic()
+    print(f"Context {context}, namespace {namespace.name}")
+    run(options, namespace)
+    print(f"Passed in {time.monotonic() - start:.0f} s")
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="deploy/acceptance.sh", add_help=False)
+    parser.add_argument("steps", nargs="*", metavar="STEP")
+    parser.add_argument("--chart", type=Path, default=CHART)
+    parser.add_argument("--values", type=Path, action="append", default=[])
+    parser.add_argument("--yes", action="store_true")
+    parser.add_argument("--inject", choices=FAULTS)
+    parser.add_argument("--list", action="store_true")
+    options = parser.parse_intermixed_args()
+    if unknown := [name for name in options.steps if name not in STEPS]:
+        parser.error(f"unknown step {unknown[0]!r}; choose from {', '.join(STEPS)}")
+    if not options.list:
+        options.workload = Path(os.environ["STOA_WORKLOAD_PROGRAM"])
+        if missing := [path for path in (options.chart, options.workload, *options.values) if not path.exists()]:
+            parser.error(f"{missing[0]} does not exist")
+    return options
+
+
+def confirm(context: str, namespace: Namespace) -> None:
+    """Reads only the kubeconfig."""
+    server = namespace.kubectl("config", "view", "--minify", "--output=jsonpath={.clusters[0].cluster.server}")
+    print(f"The current context is {context}, at {server}.")
+    print(f"The test creates the namespace {namespace.name}, with seven volumes, and a ClusterRole with its binding.")
+    print("It deletes them when it ends.")
+    if not sys.stdin.isatty():
+        sys.exit("error: there is no terminal to ask; pass --yes to use this context")
+    if input("Continue? [y/N] ").strip().lower() not in ("y", "yes"):
+        sys.exit("Nothing was changed.")
+
+
+def run(options: argparse.Namespace, namespace: Namespace) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        chart, names = options.chart, options.steps or list(STEPS)
+        if fault := FAULTS.get(options.inject):
+            chart, names = fault.inject(chart, Path(directory)), [*options.steps, fault.step]
+        with namespace.created(), closing(Scenario(namespace, chart, options.values, options.workload)) as scenario:
+            try:
+                for name, step in STEPS.items():
+                    if name in ("install", *names):
+                        scenario.run(step)
+            except Exception:
+                scenario.print_diagnosis()
+                raise
+            assert scenario.workload
+            print(scenario.workload.summary())
+
+
+if __name__ == "__main__":
+    main()

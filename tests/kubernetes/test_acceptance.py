@@ -1,0 +1,79 @@
+"""The parts of the acceptance test that need no cluster: its question, its invariants, its values and its faults."""
+
+import os
+import pty
+import subprocess
+
+import pytest
+
+from acceptance.faults import FAULTS
+from acceptance.pods import KILLED, Pods
+from acceptance.release import VALUES
+from chart import CHART, template
+from kubernetes_cluster.tools import REPOSITORY, run
+
+
+def node(name, ready=True, restarts=0, **terminated):
+    container = {"restartCount": restarts, "state": {"terminated": terminated} if terminated else {"running": {}}}
+    return {
+        "metadata": {"name": name, "uid": name, "labels": {"app.kubernetes.io/component": "node"}},
+        "status": {"conditions": [{"type": "Ready", "status": str(ready)}], "containerStatuses": [container]},
+    }
+
+
+@pytest.fixture
+def pods():
+    pods = Pods()
+    for ready in (False, True):
+        for name in ("a-0", "b-0", "c-0", "a-1", "b-1"):
+            pods.observe("MODIFIED", node(name, ready))
+    return pods
+
+
+@pytest.mark.parametrize("answer", [None, b"\n", b"no\n"])
+def test_without_consent_it_only_reads_the_kubeconfig(tmp_path, answer):
+    for name in ("kubectl", "helm"):
+        (tmp_path / name).write_text(f'#!/bin/sh\necho "$@" >>"{tmp_path}/calls"\necho production\n')
+        (tmp_path / name).chmod(0o755)
+    env = os.environ | {"STOA_KUBERNETES_TOOLS": str(tmp_path), "STOA_WORKLOAD_PROGRAM": "/bin/sh"}
+    keyboard, terminal = pty.openpty()
+    os.write(keyboard, answer or b"")
+    stdin = terminal if answer else subprocess.DEVNULL
+    done = subprocess.run(REPOSITORY / "deploy/acceptance.sh", env=env, stdin=stdin, capture_output=True, text=True)
+    os.close(keyboard)
+    os.close(terminal)
+    assert done.returncode == 1
+    assert "The current context is production" in done.stdout
+    assert ("Nothing was changed" if answer else "pass --yes") in done.stderr
+    assert all("config" in call.split() for call in (tmp_path / "calls").read_text().splitlines())
+
+
+def test_zones_may_stop_in_turn_but_not_together(pods):
+    for name in ("a-1", "b-1", "a-0"):
+        pods.observe("DELETED", node(name, False, exitCode=0))
+    pods.observe("ADDED", node("a-0"))
+    pods.observe("DELETED", node("b-0", False, exitCode=0))
+    with pytest.raises(AssertionError, match="several zones are down: b-0, c-0"):
+        pods.observe("MODIFIED", node("c-0", False))
+
+
+@pytest.mark.parametrize(
+    ("state", "message"),
+    [({"restarts": 1}, "restarted"), ({"exitCode": 1}, "status 1"), ({"exitCode": KILLED}, "status 137")],
+)
+def test_a_container_must_not_fail(pods, state, message):
+    with pytest.raises(AssertionError, match=message):
+        pods.observe("MODIFIED", node("a-0", False, **state))
+
+
+def test_a_deliberate_kill_does_not_excuse_an_oom_kill(pods):
+    pods.killed.add("a-0")
+    pods.observe("MODIFIED", node("a-0", False, exitCode=KILLED))
+    with pytest.raises(AssertionError, match="memory limit"):
+        pods.observe("MODIFIED", node("a-0", False, exitCode=KILLED, reason="OOMKilled"))
+
+
+@pytest.mark.parametrize("fault", FAULTS.values(), ids=FAULTS)
+def test_a_fault_changes_what_the_chart_renders(need, tmp_path, fault):
+    broken = run(need("helm"), "template", "stoa", fault.inject(CHART, tmp_path), "--values", VALUES)
+    assert broken.count(fault.old) < template("--values", VALUES).count(fault.old)
