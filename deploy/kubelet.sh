@@ -1,0 +1,144 @@
+#!/usr/bin/env bash
+# Provides a Kubernetes cluster with real kubelets, on emulated machines in a private network.
+set -euo pipefail
+shopt -s inherit_errexit
+umask 022
+
+usage() {
+  cat <<'END'
+Usage: deploy/kubelet.sh tools | system | disk | images
+       deploy/kubelet.sh up [COMMAND]...
+       deploy/kubelet.sh enter COMMAND...
+
+Each stage first runs the earlier ones, unless their results in target/kubelet are up to date.
+
+  tools   Install the Kubernetes programs and CoreDNS
+  system  Install Debian with a kernel and containerd in a directory
+  disk    Build a disk from it, with the kubelet and kube-proxy
+  images  Boot a copy of the disk once, to import the image in target/packages
+  up      Start the cluster, run the command with its KUBECONFIG, and stop it. Without a command, run until interrupted
+  enter   Run a command with the cluster of a running `up`
+
+Environment:
+  STOA_MACHINES  The number of machines, from 1 to 3 [default: 3]
+
+Needs Linux on x86-64, root, what deploy/e2e.sh needs, and Debian's debootstrap, e2fsprogs and qemu-system-x86.
+END
+}
+
+repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+cache=$repository/target/kubelet
+guest=$repository/tests/harness/virtual_cluster/guest
+conda_packages=(kubernetes-node=1.34 coredns=1.8)
+debian_packages=busybox-static,containerd,containernetworking-plugins,iproute2,iptables,linux-image-cloud-amd64,runc
+export PYTHONPATH=$repository/tests/harness PATH=$cache/tools/bin:$PATH:/usr/sbin:/sbin
+
+fail() {
+  printf 'error: %s\n' "$1" >&2
+  exit 1
+}
+
+# `cached STAGE INPUT...` runs build_STAGE, unless it has succeeded with the same inputs.
+cached() {
+  local stamp=$cache/$1.inputs
+  [ "$(cat "$stamp" 2>/dev/null)" != "${*:2}" ] || return 0
+  echo "Running the stage $1" >&2
+  rm -f "$stamp"
+  "build_$1"
+  echo "${*:2}" >"$stamp"
+}
+
+versions() { stat --format '%n %s %y' "$@"; }
+
+tools() {
+  mkdir -p "$cache/logs"
+  "$repository/deploy/e2e.sh" --prepare
+  cached tools "${conda_packages[@]}"
+}
+
+build_tools() {
+  rm -rf "$cache/tools"
+  micromamba create --yes --quiet --prefix "$cache/tools" --override-channels -c conda-forge "${conda_packages[@]}"
+}
+
+system() {
+  tools
+  cached system "$debian_packages"
+}
+
+build_system() {
+  rm -rf --one-file-system "$cache/system"
+  unshare --mount debootstrap --variant=minbase --include="$debian_packages" bookworm "$cache/system" \
+    >"$cache/logs/system.log" || fail "debootstrap failed. See $cache/logs/system.log"
+  rm -rf "$cache"/system/var/cache/apt/archives/*.deb "$cache"/system/var/lib/apt/lists/*
+  # These are copies of the host's.
+  truncate --size 0 "$cache"/system/etc/{hostname,resolv.conf}
+}
+
+disk() {
+  system
+  cached disk "$(versions "$cache"/{tools,system}.inputs)" "$(cksum <"$guest/init")"
+}
+
+build_disk() {
+  install "$guest/init" "$cache/system"
+  install "$cache"/tools/bin/{kubelet,kube-proxy} "$cache/system/usr/local/bin"
+  cp "$cache"/system/boot/vmlinuz-* "$cache/kernel"
+  cp "$cache"/system/boot/initrd.img-* "$cache/initrd"
+  rm -f "$cache/disk.ext4"
+  # The file is sparse.
+  mke2fs -q -t ext4 -d "$cache/system" "$cache/disk.ext4" 32G
+  build_pause_image
+}
+
+# The process that holds a pod's namespaces, as a file for `docker load`.
+build_pause_image() {
+  local files=$cache/pause digest
+  mkdir -p "$files"
+  tar --create --file "$files/layer.tar" --directory "$cache/system/bin" busybox
+  digest=$(sha256sum <"$files/layer.tar")
+  cat >"$files/config.json" <<END
+{"architecture": "amd64", "os": "linux", "config": {"Entrypoint": ["/busybox", "sleep", "365d"]},
+ "rootfs": {"type": "layers", "diff_ids": ["sha256:${digest%% *}"]}}
+END
+  echo '[{"Config": "config.json", "RepoTags": ["localhost/pause:1"], "Layers": ["layer.tar"]}]' >"$files/manifest.json"
+  tar --create --file "$cache/pause.tar" --directory "$files" config.json layer.tar manifest.json
+}
+
+images() {
+  image=$(compgen -G "$repository/target/packages/stoa-*-image-x86_64.tar") ||
+    fail 'target/packages has no image. Run deploy/packaging/release compile assemble image'
+  command -v qemu-system-x86_64 >/dev/null || fail 'qemu-system-x86_64 is not installed'
+  disk
+  cached images "$(versions "$cache/disk.inputs" "$image")"
+}
+
+build_images() {
+  cp --sparse=always "$cache/disk.ext4" "$cache/images.ext4"
+  python3 -m virtual_cluster "$cache" import "$cache/images.ext4" "$cache/pause.tar" "$image"
+}
+
+up() {
+  images
+  # This process becomes the one that holds the sandbox's namespaces.
+  echo $$ >"$cache/pid"
+  exec python3 -u -m virtual_cluster "$cache" up "${STOA_MACHINES:-3}" "$@"
+}
+
+enter() {
+  local pid kubeconfig=/run/cluster-kubeconfig
+  pid=$(cat "$cache/pid" 2>/dev/null) && [ -e "/proc/$pid/root$kubeconfig" ] ||
+    fail 'no cluster is ready. Run deploy/kubelet.sh up'
+  export KUBECONFIG=$kubeconfig PATH=${STOA_KUBERNETES_TOOLS:-$repository/target/kubernetes/bin}:$PATH
+  # As in `up`, the user's proxies must play no part.
+  unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
+  exec nsenter --target "$pid" --net --mount --pid="/proc/$pid/ns/pid_for_children" --wdns="$PWD" -- "$@"
+}
+
+case ${1:-}:$# in
+  tools:1 | system:1 | disk:1 | images:1 | up:*) "$@" ;;
+  enter:1) usage >&2 && exit 2 ;;
+  enter:*) "$@" ;;
+  --help:1 | -h:1) usage ;;
+  *) usage >&2 && exit 2 ;;
+esac

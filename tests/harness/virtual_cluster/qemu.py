@@ -1,0 +1,43 @@
+"""The command line of an emulated machine, and the archive that tells it what to do."""
+
+import io
+import tarfile
+from collections.abc import Mapping
+from pathlib import Path
+
+PROGRAM = "qemu-system-x86_64"
+GUEST = Path(__file__).parent / "guest"
+
+# Enough for all pods of a test on one machine. The host provides only the pages that are used.
+_MEMORY_MIB = 6144
+# More than a container's limit of one, so that a test can tell which of the two a program uses.
+_CORES = 2
+# The last two avoid work that is slow to emulate: switching page tables, and reading a timer device.
+_KERNEL_OPTIONS = "root=/dev/vda rw init=/init console=ttyS0 quiet panic=-1 net.ifnames=0 mitigations=off tsc=reliable"
+
+
+def command(cache: Path, disk: str, archive: Path) -> list[str]:
+    """`disk` is the result of `drive` for the root file system. The console goes to the standard output."""
+    return [
+        PROGRAM,
+        *("-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio"),
+        # This model has what NumPy and Arrow need, and no AVX, which is slow to emulate.
+        *("-accel", "tcg", "-cpu", "Westmere", "-smp", str(_CORES), "-m", str(_MEMORY_MIB)),
+        *("-kernel", str(cache / "kernel"), "-initrd", str(cache / "initrd"), "-append", _KERNEL_OPTIONS),
+        *("-drive", disk, "-drive", drive(archive, "readonly=on"), "-device", "virtio-rng-pci"),
+    ]
+
+
+def drive(file: Path, option: str) -> str:
+    """The value of `-drive`. The machine names its drives /dev/vda, /dev/vdb and so on."""
+    return f"file={str(file).replace(',', ',,')},format=raw,if=virtio,{option}"
+
+
+def write_archive(path: Path, script: str, files: Mapping[str, str]) -> None:
+    """`guest/init` unpacks `files` at the root, and runs that script of `guest`."""
+    common = {"start": (GUEST / script).read_text(), "containerd.sh": (GUEST / "containerd.sh").read_text()}
+    with tarfile.open(path, "w") as archive:
+        for name, text in {**common, **files}.items():
+            member = tarfile.TarInfo(name)
+            member.size = len(text.encode())
+            archive.addfile(member, io.BytesIO(text.encode()))
