@@ -1,4 +1,4 @@
-"""Compares `stoa forget --purge` with a full backup, each beside 200 reads/s of 100 rows.
+"""Compares `stoa forget purge` with a full backup, each beside 200 reads/s of 100 rows.
 
 Starts a local cluster with default settings. Install a release build of the package first.
 """
@@ -43,7 +43,7 @@ def main() -> None:
             for batch in np.split(erased, options.rounds):
                 pd.DataFrame({"id": batch}).to_csv("keys.csv", index=False)
                 backup = measure(view, kept, "backup", f"{directory}/backups", "--full")
-                ratios.append(measure(view, kept, "forget", "item", "--from=keys.csv", "--purge", "--yes") / backup)
+                ratios.append(measure(view, kept, "forget", "item", "--file=keys.csv", "--purge", "--yes") / backup)
         finally:
             client.stop()
     ratio = statistics.median(ratios)

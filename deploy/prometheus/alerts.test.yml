@@ -1022,7 +1022,7 @@ tests:
           - exp_labels: {severity: critical, job: stoa}
             exp_annotations:
               summary: An erasure has missed its deadline.
-              description: Run `stoa forget --purge`, which names what it is waiting for.
+              description: Run `stoa forget purge`, which names what it is waiting for.
               runbook: docs/operations/runbook.md#stoaerasureoverdue
 
   - interval: 1m

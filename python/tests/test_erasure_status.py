@@ -115,7 +115,7 @@ def test_an_archiver_erases_many_requests_in_one_rewrite_and_old_tables_too(clus
     assert len(list(history.glob("_erasures/*/*"))) == 1
 
     define(cluster, "live", user, history=False)
-    with pytest.raises(stoa.IncompleteErasure, match="other_v1: .*`stoa forget --purge --include inbox`"):
+    with pytest.raises(stoa.IncompleteErasure, match="other_v1: .*`stoa forget purge --include inbox`"):
         cluster.purge_erasures(timeout=0)
     command(cluster, "forget", "--purge", "--include", "inbox")
     assert [cluster.erasure(id).state for id in ids] == ["complete"] * 2

@@ -156,7 +156,7 @@ def test_without_an_archiver_a_caller_with_only_a_grant_is_refused_until_the_rem
     submit(client, "guest")
     with reader_of(client, "q", "guest") as reader:
         assert trained(reader, "host", project="q", wait=False) == [VALUE, VALUE, "v"]
-        with pytest.raises(stoa.Unavailable, match="p/guest@1 may hold erased values.*`stoa forget --purge`"):
+        with pytest.raises(stoa.Unavailable, match="p/guest@1 may hold erased values.*`stoa forget purge`"):
             trained(reader, "guest", project="q", wait=False)
         # The tables are rewritten at once. Only the nodes wait for the archiver.
         with pytest.raises(stoa.IncompleteErasure, match="still waiting for node"):
@@ -187,7 +187,7 @@ def test_a_table_that_waits_for_a_decision_is_refused_only_if_it_has_the_keys(cl
     with reader_of(other, "p", name) as reader, reader_of(other, "q", name) as grantee:
         callers = (other, "p"), (reader, "p"), (grantee, "q")
         for client, project in callers:
-            with pytest.raises(stoa.StoaError, match=f"`stoa forget --purge {option} {name}`"):
+            with pytest.raises(stoa.StoaError, match=f"`stoa forget purge {option} {name}`"):
                 trained(client, name, project=project)
         command(other, "forget", "--purge", option, name)
         for client, project in callers:

@@ -129,7 +129,7 @@ def test_status_names_what_needs_attention(admin, team):
         ended = run(admin, "history", "status", team.group.full_name)
         return ended.returncode, ended.stdout.rpartition("@1: ")[2].strip()
 
-    assert status() == (1, "no archiver is running; start one with `stoa archive --to DEST`")
+    assert status() == (1, "no archiver is running; start one with `stoa archive --history DEST`")
     native(admin).report_history(team.id, REPORT | {"archiver": ""})
     assert status()[0] == 1
     native(admin).report_history(team.id, REPORT)

@@ -13,7 +13,7 @@ import { withFields } from "./yaml.js";
 export function assess({ group, state, problem, open_gaps }) {
   if (state === "stalled") return { label: "stalled", tone: "down", advice: problem };
   if (state === "no_archiver")
-    return { label: "no archiver", tone: "troubled", advice: prose("Start one with `stoa archive --to DEST`.") };
+    return { label: "no archiver", tone: "troubled", advice: prose("Start one with `stoa archive --history DEST`.") };
   if (open_gaps > 0)
     return {
       label: count(open_gaps, "open gap"),

@@ -117,7 +117,7 @@ function welcome() {
   const steps = [
     ["Define", "Describe an entity, a feature group and a view in YAML.", "stoa apply features.yaml"],
     ["Load", "Write rows from a file, from Python or from Kafka.", "stoa load shop/products@1 products.csv"],
-    ["Train", "Join labels with the features' history.", "stoa training-set shop/rank@1 labels.csv --time at --to train.parquet"],
+    ["Train", "Join labels with the features' history.", "stoa training-set shop/rank@1 labels.csv --time at --output train.parquet"],
   ];
   return [
     h(

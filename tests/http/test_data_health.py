@@ -257,7 +257,7 @@ def test_an_erasure_is_overdue_while_a_node_is_down(tmp_path):
         cluster.kill(3)
         cluster.run("forget", "person", "id=1", "--yes", "--receipt", tmp_path / "receipt.json")
         until("the problem", lambda: total(scrape(cluster), "stoa_data_problems", kind="erasure") == 1)
-        assert "`stoa forget --purge`" in cluster.run("health").stdout
+        assert "`stoa forget purge`" in cluster.run("health").stdout
         cluster.start(3)
         cluster.stoa("forget", "--purge")
         until("a healthy report", lambda: cluster.run("health").returncode == 0)

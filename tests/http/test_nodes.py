@@ -67,9 +67,9 @@ def test_impossible_requests_are_refused_without_waiting(cluster: Cluster) -> No
         **{f"node {action} 9": "no node 9" for action in ("drain", "undrain", "remove", "can-stop")},
         "node drain 2": "add a node",
         "node remove 1": "stoa node drain 1",
-        "replica replace --node 1 --to 9": "no node 9",
-        "replica replace --node 1 --to 1": "another node",
-        "replica replace --node 2 --to 4": "zone",
+        "replica replace --node 1 --to-node 9": "no node 9",
+        "replica replace --node 1 --to-node 1": "another node",
+        "replica replace --node 2 --to-node 4": "zone",
     }.items():
         (message,) = fails(cluster, f"{command} --wait 90").splitlines()
         assert reason in message
@@ -148,9 +148,9 @@ def test_a_dead_node_blocks_stopping_others_until_it_is_replaced(cluster: Cluste
     succeeds(cluster, "node can-stop 3 --wait 90")
     for status in (json.loads(fails(cluster, "status --json")), api(cluster, "GET", "")):
         assert (status["healthy"], status["nodes"][2]["faults"][0]["cause"]) == (False, "unreachable")
-    assert "cannot receive replicas" in fails(cluster, "replica replace --node 6 --to 3")
+    assert "cannot receive replicas" in fails(cluster, "replica replace --node 6 --to-node 3")
 
-    succeeds(cluster, "replica replace --node 3 --to 9 --wait 150")
+    succeeds(cluster, "replica replace --node 3 --to-node 9 --wait 150")
     assert per_node(cluster, "replicas") == {1: 5, 2: 5, 3: 0, 6: 0, 9: 5}
     assert "drained, unreachable" in succeeds(cluster, "status --memory --wait 90")
     until("no findings", lambda: (status := api(cluster, "GET", ""))["healthy"] and not status["findings"])
@@ -163,7 +163,7 @@ def test_replacing_a_node_copes_with_planner_moves(cluster: Cluster) -> None:
     succeeds(cluster, "node drain 2")
     moves = until("a move", lambda: api(cluster, "GET", "/placement")["moves"])
     assert (moves[0]["from"], moves[0]["to"], moves[0]["reason"]) == (2, 5, "drain")
-    succeeds(cluster, "replica replace --node 1 --to 4 --wait 150")
+    succeeds(cluster, "replica replace --node 1 --to-node 4 --wait 150")
     succeeds(cluster, "placement status --wait 150")
     assert per_node(cluster, "replicas") == {1: 0, 2: 0, 3: 5, 4: 5, 5: 5}
     assert_rows(cluster, 4)

@@ -101,7 +101,7 @@ def test_restored_keys_are_erased_in_their_entity_and_wait_for_a_decision_in_ano
     other.reads("crm/people", {1: GONE, 2: 2})
     [reason] = until(lambda: online_waits(other), lambda reasons: "vet/pets@1 has erased keys" in "".join(reasons))
     assert other.read("vet/pets", [1, 2]) == [10, 20]
-    [remedy] = re.findall(f"`stoa (forget --purge {option} [^`]+)`", reason)
+    [remedy] = re.findall(f"`stoa (forget purge {option} [^`]+)`", reason)
     other.must(*shlex.split(remedy))
     finish(other)
     assert other.read("vet/pets", [1, 2]) == [expected, 20]

@@ -128,7 +128,7 @@ def test_a_join_counts_the_rows_that_its_suggested_promotion_gives_up(testbed: T
     member.reads(SCORES, {1: 1})
     home = replace(testbed, home)
     refusal = member.join(home, "--replace")
-    assert "promote shop --to ranking --force" in refusal.output and "no longer served" not in refusal.output
+    assert "promote shop --to-cluster ranking --force" in refusal.output and "no longer served" not in refusal.output
 
     home.write("shop/other", {2: 2, 3: 3})
     refusal = member.join(home, "--replace")
@@ -153,7 +153,7 @@ def test_a_restored_member_overwrites_no_newer_mirror(testbed: Testbed, federati
     home.reads("ads/copy", {7: 7})
 
     member = replace(testbed, member)
-    assert "promote shop --to home --force" in member.join(home, "--replace").output
+    assert "promote shop --to-cluster home --force" in member.join(home, "--replace").output
     until(lambda: "no contact" in home.run("federation", "status").output)
     follow(home, home.try_apply(project("shop", cluster="ranking", mirrors=[])), "--yes")
     follow(home, member.join(home, "--replace"))
@@ -226,9 +226,9 @@ def test_a_home_that_was_reverted_to_before_its_takeover_gets_the_members_newer_
     member.reads(SCORES, {1: 1})
     home.revert_volumes()
     status = until(lambda: home.run("federation", "status"), lambda result: "went back" in result.output)
-    assert "--to home" not in status.output
+    assert "--to-cluster home" not in status.output
     refused = member.join(home)
-    assert refused.code and "--to ranking --force" in refused.output, refused
+    assert refused.code and "--to-cluster ranking --force" in refused.output, refused
     home.must("federation", "promote", "shop", "--to", "ranking", "--force", "--yes")
     assert member.join(home).code == 0
     home.reads(SCORES, {1: 1})

@@ -118,6 +118,6 @@ def test_an_archiver_copies_no_row_whose_erasure_was_lost(shop: Cluster) -> None
 def test_an_archiver_that_may_not_read_the_records_only_warns(tmp_path, caplog):
     with patch("os.scandir", side_effect=PermissionError(13, "Permission denied")):
         reapply_lost_erasures(Mock(), Storage(str(tmp_path)), "shop/scores@1")
-    assert "run `stoa forget --reapply`" in caplog.text
+    assert "run `stoa forget reapply`" in caplog.text
     with patch("os.scandir", side_effect=OSError(5, "Input/output error")), pytest.raises(Unavailable):
         reapply_lost_erasures(Mock(), Storage(str(tmp_path)), "shop/scores@1")

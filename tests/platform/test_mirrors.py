@@ -143,7 +143,7 @@ def test_a_members_aggregates_are_changed_by_way_of_the_home_cluster(federation:
     member.write("shop/orders", each(7))
     changed = group("shop/orders", aggregates=[SUMS[0], SUMS[1] | {"filter": "n > 5"}])
     for refused in home.try_apply(changed), home.run("rebuild", "shop/orders@1", "-f", home.definitions(changed)):
-        assert refused.code == 1 and "stoa federation promote shop --to home" in refused.output
+        assert refused.code == 1 and "stoa federation promote shop --to-cluster home" in refused.output
     home.apply(project("shop", cluster="ranking", mirrors=["home"]))
     home.until_ok("federation", "promote", "shop", "--to", "home")
     home.must("rebuild", "shop/orders@1", "-f", home.definitions(changed))

@@ -184,7 +184,7 @@ class Day:
         requests = self.deployment.work / "erasures.csv"
         requests.write_text("\n".join(["customer_id", *map(str, self.shop.erased)]) + "\n")
         self.orders.close_accounts(self.shop.erased)
-        self.command("erasure", "forget", "customer", "--from", requests, "--purge", "--yes")
+        self.command("erasure", "forget", "customer", "--file", requests, "--purge", "--yes")
         self.orders.replay_closed_accounts()
         self.nodes.must("backup", self.deployment.backups)
 

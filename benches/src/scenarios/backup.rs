@@ -102,7 +102,7 @@ struct Finished {
 
 impl Run<'_> {
     async fn measure(&self) -> anyhow::Result<bool> {
-        let config = "placement: {split_by_size: false}\n".to_owned();
+        let config = "partitions: {split: false}\n".to_owned();
         let cluster =
             FixtureOptions { config, ..self.options.isolation.cluster(self.options.partitions, &self.cores)? };
         if self.options.isolation.alone {

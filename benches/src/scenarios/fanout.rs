@@ -77,7 +77,7 @@ impl FanoutBench {
             let partitions = BootstrapConfig::for_nodes(ZONES.len() * usize::from(nodes)).partitions as u64;
             let name = format!("fan-out, {nodes} per zone, {partitions} partitions, latency at {}/s", self.rate);
             log_progress(&name);
-            let config = "placement: {split_by_size: false}\n".to_owned();
+            let config = "partitions: {split: false}\n".to_owned();
             let options = FixtureOptions { nodes_per_zone: nodes.into(), config, ..FixtureOptions::new(partitions) };
             let read = async |fixture: &mut Fixture, dataset: &Dataset| self.read(&name, fixture, dataset, cores).await;
             let run = Dataset::with(options, cores, (Workload::Vectors.shape(0), self.rows), read).await;

@@ -135,7 +135,7 @@ impl LostErasures {
         match self.reapply(client).await {
             Ok(()) => Ok((!self.is_empty()).then(|| format!("{self}; they have been applied again"))),
             Err(Error::Catalog(error)) if error.class() == ErrorClass::Reject => {
-                let problem = format!("{self}. As admin, run `stoa forget --reapply {option}` ({error})");
+                let problem = format!("{self}. As admin, run `stoa forget reapply {option}` ({error})");
                 if self.erased > 0 { Err(Error::Refused(problem)) } else { Ok(Some(problem)) }
             }
             Err(error) => Err(error),

@@ -100,7 +100,7 @@ impl Receipt {
             self.remaining.retain(|remaining| remaining.kind != "nodes");
         } else if status.finished_at.is_none() {
             self.problems.push(format!(
-                "the purge timed out, and continues; wait for it with `stoa forget --purge --id {}`",
+                "the purge timed out, and continues; wait for it with `stoa forget purge {}`",
                 status.id
             ));
             self.problems.extend(status.waiting_for.iter().map(|wait| format!("still waiting for {wait}")));
@@ -184,7 +184,7 @@ impl fmt::Display for Receipt {
             write!(f, "\n\n{status}")?;
         }
         if let Some(id) = self.id.filter(|_| self.status.as_ref().is_none_or(|status| status.finished_at.is_none())) {
-            write!(f, "\nCheck it with `stoa forget --status --id {id}`.")?;
+            write!(f, "\nCheck it with `stoa forget status {id}`.")?;
         }
         if !self.problems.is_empty() {
             section(

@@ -26,7 +26,7 @@ type Items = Vec<RemainingItem>;
 /// Long enough to outlast an election.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-const NODES: &str = "Node logs and snapshots, until the next purge. `stoa forget --purge` runs it now.";
+const NODES: &str = "Node logs and snapshots, until the next purge. `stoa forget purge` runs it now.";
 const OLDER_NODES: &str =
     "Node logs and snapshots. A cluster before version 18 does not purge them until you upgrade it.";
 const TOMBSTONES: &str = "Tombstones, which hold only the keys, until the late horizon.";

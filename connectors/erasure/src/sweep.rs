@@ -42,7 +42,7 @@ impl Sweep {
             let list = self.lists.iter().find(|of| of.list.salt == salt)?.clone();
             Some(PendingKeys { list, since_us, skipped_us: table.skipped_us.clone() })
         });
-        keys.collect::<Option<_>>().context("reading its erasure list was denied; run `stoa forget --purge` as admin")
+        keys.collect::<Option<_>>().context("reading its erasure list was denied; run `stoa forget purge` as admin")
     }
 
     /// Adds the lists to the files that a destination has for this cluster. Returns the files that it should have.

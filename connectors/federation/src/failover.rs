@@ -71,7 +71,7 @@ pub(crate) fn withhold_forgotten_moves(local: &Catalog, steps: &mut Vec<Step>) -
         problems.extend(is_forgotten.then(|| {
             format!(
                 "project {project} was moved to cluster {name}, whose rows are from before the move. Choose the copy to \
-                 keep at home: `stoa federation promote {project} --to {best} --force`"
+                 keep at home: `stoa federation promote {project} --to-cluster {best} --force`"
             )
         }));
         !is_forgotten

@@ -65,12 +65,9 @@ impl SharedLimit {
     pub const ERASED_KEYS: Self = Self::new("erased keys", erasure::ERASURES_MAX as usize, DELETE);
     pub const ERASURE_LISTS: Self = Self::new("erasure lists", erasure::ERASURE_LISTS_MAX, DELETE);
     pub const PENDING_ERASURES: Self =
-        Self::new("pending erasures", erasure_status::ERASURE_RECORDS_MAX, "finish them with `stoa forget --purge`");
-    pub const HISTORY_TABLES: Self = Self::new(
-        "history tables",
-        HISTORY_TABLES_MAX,
-        "remove deleted ones with `stoa forget --untrack-history DEST`",
-    );
+        Self::new("pending erasures", erasure_status::ERASURE_RECORDS_MAX, "finish them with `stoa forget purge`");
+    pub const HISTORY_TABLES: Self =
+        Self::new("history tables", HISTORY_TABLES_MAX, "remove deleted ones with `stoa forget untrack-history DEST`");
 }
 
 impl SharedLimit {

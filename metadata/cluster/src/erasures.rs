@@ -213,7 +213,7 @@ impl ClusterMetadata {
         for (log, remedy) in found.into_iter().take(UNSEARCHABLE_MAX) {
             let problem = format!(
                 "the log {log} has personal features whose key its view hides, so their rows cannot be found; {remedy} \
-                 and run `stoa forget --untrack-history TABLE`"
+                 and run `stoa forget untrack-history TABLE`"
             );
             if !problems.contains(&problem) {
                 problems.push(problem);

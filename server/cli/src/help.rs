@@ -6,25 +6,32 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Explore the catalog", &["list", "search", "describe", "lineage", "statistics", "health"]),
     ("Read and write rows", &["get", "load", "loads", "dump", "delete", "ingest", "source"]),
     ("Build training sets", &["archive", "history", "training-set", "compare"]),
-    ("Manage access and personal data", &["key", "certificate", "audit", "forget"]),
-    (
-        "Operate a cluster",
-        &["init", "status", "node", "capacity", "quotas", "placement", "partition", "replica", "clock", "federation"],
-    ),
+    ("Access and privacy", &["key", "certificate", "audit", "forget"]),
+    ("Operate a cluster", &["init", "status", "node", "capacity", "quotas", "clock"]),
+    ("Distribute data", &["placement", "partition", "replica", "federation"]),
     ("Back up and recover", &["backup", "restore", "rollback", "rebuild", "recover"]),
     ("Other", &["completions", "help"]),
 ];
 
 /// Replaces the list of commands in the top-level help. Parsing and the help of each command are unchanged.
-pub(crate) fn grouped(cli: clap::Command) -> clap::Command {
+/// Without summaries, it fits a terminal of 24 lines.
+pub(crate) fn grouped(cli: clap::Command, lists_summaries: bool) -> clap::Command {
     let (header, literal) = (cli.get_styles().get_header(), cli.get_styles().get_literal());
-    let width = cli.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or_default();
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
-    for (heading, names) in GROUPS {
-        template += &format!("\n{header}{heading}:{header:#}\n");
-        for name in *names {
-            template += &format!("  {literal}{name:width$}{literal:#}  {}\n", summary(&cli, name));
+    if lists_summaries {
+        let width = cli.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or_default();
+        for (heading, names) in GROUPS {
+            template += &format!("\n{header}{heading}:{header:#}\n");
+            for name in *names {
+                template += &format!("  {literal}{name:width$}{literal:#}  {}\n", summary(&cli, name));
+            }
         }
+    } else {
+        let width = GROUPS.iter().map(|(heading, _)| heading.len()).max().unwrap_or_default();
+        for (heading, names) in GROUPS {
+            template += &format!("\n{header}{heading:width$}{header:#}  {literal}{}{literal:#}", names.join(" "));
+        }
+        template += "\n\n`stoa help` describes all commands, and `stoa help COMMAND` explains one.\n";
     }
     template += &format!("\n{header}Options:{header:#}\n{{options}}");
     cli.help_template(template)
@@ -44,6 +51,7 @@ mod tests {
 
     use super::*;
     use crate::Cli;
+    use crate::tests::parse;
 
     fn output(cli: clap::Command, line: &str) -> String {
         cli.try_get_matches_from(line.split(' ')).unwrap_err().to_string()
@@ -61,19 +69,25 @@ mod tests {
     }
 
     #[test]
-    fn top_level_help_lists_commands_under_their_headings() {
-        for line in ["stoa", "stoa -h", "stoa --help", "stoa help"] {
-            let help = output(grouped(Cli::command()), line);
-            assert!(help.contains("\nRead and write rows:\n  get           Read a feature view\n"), "{help}");
+    fn top_level_help_fits_one_screen() {
+        for line in ["stoa", "stoa -h", "stoa --help"] {
+            let help = parse(line).unwrap_err().to_string();
+            assert!(help.contains("\nRead and write rows  get load loads dump delete ingest source\n"), "{help}");
             assert!(help.contains("Usage: stoa <COMMAND>") && help.contains("--version"), "{help}");
-            assert!(!help.contains("Commands:"), "{help}");
+            assert!(help.lines().count() < 24 && help.lines().all(|line| line.len() <= 80), "{help}");
         }
+    }
+
+    #[test]
+    fn the_help_command_describes_commands_under_their_headings() {
+        let help = parse("stoa help").unwrap_err().to_string();
+        assert!(help.contains("\nRead and write rows:\n  get           Read a feature view\n"), "{help}");
     }
 
     #[test]
     fn help_of_each_command_is_unchanged() {
         for name in Cli::command().get_subcommands().map(clap::Command::get_name) {
-            let help = output(grouped(Cli::command()), &format!("stoa help {name}"));
+            let help = output(grouped(Cli::command(), false), &format!("stoa help {name}"));
             assert!(help.contains(&format!("Usage: stoa {name}")), "{help}");
             assert_eq!(help, output(Cli::command(), &format!("stoa help {name}")));
         }

@@ -33,7 +33,10 @@ mod recovery;
 #[cfg(test)]
 mod reference;
 mod rows;
+#[cfg(test)]
+mod tests;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -69,10 +72,7 @@ pub fn main_of(commit: &str) -> ExitCode {
         // The default of macOS is too low for loads, and for the Python jobs that inherit it.
         stoa_env::os::raise_open_files_limit();
     }
-    let release = env!("CARGO_PKG_VERSION");
-    let version = if commit.is_empty() { release.to_owned() } else { format!("{release} ({commit})") };
-    let cli = Cli::from_arg_matches(&help::grouped(Cli::command()).version(&*version.leak()).get_matches())
-        .unwrap_or_else(|error| error.exit());
+    let cli = parse(commit, &Vec::from_iter(std::env::args_os())).unwrap_or_else(|error| error.exit());
     let kept = matches!(&cli.command, Command::Node(node) if node.runs_server()).then(keep_code_in_memory);
     logged_above(cli.log_filter(), || {
         if let Some(Err(error)) = kept {
@@ -80,6 +80,15 @@ pub fn main_of(commit: &str) -> ExitCode {
         }
         cli.run().inspect_err(failure::report)
     })
+}
+
+fn parse(commit: &str, arguments: &[OsString]) -> Result<Cli, clap::Error> {
+    let release = env!("CARGO_PKG_VERSION");
+    let version = if commit.is_empty() { release.to_owned() } else { format!("{release} ({commit})") };
+    let lists_summaries = matches!(arguments, [_, command] if command == "help");
+    let cli = help::grouped(Cli::command(), lists_summaries).version(&*version.leak());
+    let matches = cli.try_get_matches_from(arguments);
+    Cli::from_arg_matches(&matches.or_else(|error| forget::parse_as_entity(Cli::command(), arguments).ok_or(error))?)
 }
 
 /// Stoa, a distributed in-memory columnar feature store.

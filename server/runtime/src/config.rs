@@ -754,6 +754,7 @@ impl ConfigFile {
             zone: stored_name(&member.zone),
             addr: member.addr.0,
         };
+        let split_by_size = self.placement.split_by_size && self.partitions.is_none_or(scaling::PartitionsFile::splits);
         Ok(Config {
             cluster_name: self.cluster.name,
             cluster,
@@ -768,7 +769,7 @@ impl ConfigFile {
             tls: self.tls.resolve(base)?,
             root: self.root.into_iter().map(member).collect(),
             bootstrap: self.bootstrap.resolve(self.cluster.version_max),
-            placement: self.placement,
+            placement: PlacementConfig { split_by_size, ..self.placement },
             capacity: self.capacity.resolve(),
             raft: self.raft,
             log: self.log,
@@ -778,7 +779,7 @@ impl ConfigFile {
             traces: self.traces.map(|traces| TracesConfig { ca: traces.ca.map(|ca| base.join(ca)), ..traces }),
             oidc: self.oidc.map(|oidc| oidc.resolve(base)),
             rebuild_after_s: self.rebuild_after_s.unwrap_or(REBUILD_AFTER_S),
-            partitions: self.partitions.map(scaling::PartitionsFile::resolve),
+            partitions: self.partitions.and_then(scaling::PartitionsFile::resolve),
             threads: self.threads,
         })
     }

@@ -96,7 +96,7 @@ def follow(world: World, remedy: Remedy, reverted: str | None = None, depth: int
 
 def _outdated_promotions(world: World, text: str, reverted: str | None) -> list[str]:
     """A join offers to promote or discard a copy. The operator discards a reverted one if a current one exists."""
-    offers = re.findall(r"`stoa (federation promote (\S+) --to (\S+) --force)`.*--discard-rows", text)
+    offers = re.findall(r"`stoa (federation promote (\S+) --to-cluster (\S+) --force)`.*--discard-rows", text)
     return [
         command
         for command, project, target in offers

@@ -119,7 +119,7 @@ async fn client_certificates_stay_revoked_after_a_restart_and_a_restore() -> any
     reissue(&cluster, "app").await?;
     let third = Connections::open(&cluster, &cluster, "client-app").await?;
     let file = cluster.certs().join("client-app.pem").display().to_string();
-    refused(&cluster, &format!("certificate revoke ranker --keep {file}"), "belongs to client app").await?;
+    refused(&cluster, &format!("certificate revoke ranker --except {file}"), "belongs to client app").await?;
     refused(&cluster, "certificate revoke client-app.pem", "use --file").await?;
     stoa(&cluster, &format!("certificate revoke --file {file}")).await?.succeeded()?;
     reissue(&cluster, "app").await?;
@@ -159,7 +159,7 @@ async fn a_certificate_in_use_is_revoked_although_its_issuers_clock_is_ahead() -
     ensure_local(&cluster.certs(), None, &["early"], clock_ahead())?;
     let kept = Connections::open(&cluster, &cluster, "client-early").await?;
     let file = cluster.certs().join("client-early.pem").display().to_string();
-    let revoked = stoa(&cluster, &format!("certificate revoke early --keep {file} --json")).await?.succeeded()?;
+    let revoked = stoa(&cluster, &format!("certificate revoke early --except {file} --json")).await?.succeeded()?;
     ensure!(revoked.json()?["also_revoked"].as_array().is_some_and(|keys| keys.len() == 1), "{revoked:?}");
     old.are_refused(&cluster).await?;
     kept.are_accepted(&cluster).await

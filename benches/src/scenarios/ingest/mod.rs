@@ -75,7 +75,7 @@ impl IngestBench {
         let (dir, program) = (tempfile::tempdir()?, stoa_program(self.program.as_deref())?);
         let broker = Broker::start(dir.path())?;
         let run = Run { options: self, program, brokers: format!("127.0.0.1:{}", broker.ports[0]), dir: dir.path() };
-        let config = "placement: {split_by_size: false}\n".to_owned();
+        let config = "partitions: {split: false}\n".to_owned();
         let measure = Fixture::with(FixtureOptions { config, ..FixtureOptions::default() }, &cores, async |fixture| {
             let mut processes = fixture.processes()?.into_iter().chain([std::process::id()]);
             processes.try_for_each(|id| cores.place(id, Place::All))?;

@@ -188,7 +188,7 @@ impl Join {
                 losses.overwritten.extend((!is_removed).then(|| (side.info.clone(), group.id)));
                 let remedy = if catalog.hosts(name, project) {
                     promotable.insert(project);
-                    format!("run `stoa federation promote {project} --to {name} --force`")
+                    format!("run `stoa federation promote {project} --to-cluster {name} --force`")
                 } else {
                     format!("save them with `stoa dump {group_name} mirror.parquet --mirror`")
                 };

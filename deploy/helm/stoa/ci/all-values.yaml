@@ -11,7 +11,7 @@ pools:
     tolerations: []
 config:
   bootstrap: {partitions: 4}
-  partitions: {}
+  partitions: {merge: true}
   http: {drain_s: 0}
   capacity:
     keys_per_s: 3000000000

@@ -540,7 +540,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "An erasure has missed its deadline."
-          description: Run `stoa forget --purge`, which names what it is waiting for.
+          description: Run `stoa forget purge`, which names what it is waiting for.
           runbook: docs/operations/runbook.md#stoaerasureoverdue
 
       - alert: StoaFreshnessUnknown

@@ -25,7 +25,7 @@ impl Catalog {
             None => self.may_operate(principal).or_else(|_| {
                 let message = format!(
                     "{principal} may not back up the whole cluster or restore into it; only {ADMINISTRATOR} may. An owner can \
-                     back up a project with --project"
+                     back up a project with --only"
                 );
                 reject(ErrorCode::Forbidden, message)
             }),

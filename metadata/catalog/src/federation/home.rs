@@ -36,7 +36,7 @@ impl Catalog {
             if self.groups_of_project(project).any(|group| group.id.0 < first_new_id) {
                 let message = format!(
                     "project {project} has its rows in cluster {0}; set `cluster: {0}`. To move them, add {cluster} to \
-                     `mirrors` and run `stoa federation promote {project} --to {cluster}`",
+                     `mirrors` and run `stoa federation promote {project} --to-cluster {cluster}`",
                     known.cluster
                 );
                 return reject(ErrorCode::Conflict, message);

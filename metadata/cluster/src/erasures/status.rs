@@ -15,7 +15,7 @@ use crate::ClusterMetadata;
 
 /// The maximum number of history tables in one status, so that a page of statuses fits in a frame.
 const TABLE_WAITS_MAX: usize = 20;
-const REMEDY: &str = "run `stoa forget --purge` with access to it";
+const REMEDY: &str = "run `stoa forget purge` with access to it";
 const STALLED: &str = "its archiver has reported a problem; see `stoa history status`";
 
 /// The erasures of a cluster at one time.

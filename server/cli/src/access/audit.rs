@@ -43,7 +43,7 @@ pub enum AuditCommand {
 #[derive(Debug, Args)]
 pub struct ExportCommand {
     /// Only records at or after this time, such as 2026-12-24 or 2026-12-24T12:00:00Z.
-    #[arg(long, value_name = "TIME", default_value = "")]
+    #[arg(long = "start", alias = "since", value_name = "TIME", default_value = "")]
     since: String,
     #[command(flatten)]
     connect: Connect,

@@ -26,7 +26,7 @@ use crate::definitions::require_confirmation::UNCONFIRMED;
 
 const EXAMPLES: &str = "Examples:
   stoa certificate ranker
-  stoa certificate revoke ranker --keep certs/client-ranker.pem
+  stoa certificate revoke ranker --except certs/client-ranker.pem
   stoa certificate revoke --file leaked.pem
   stoa certificate revoked";
 
@@ -68,7 +68,7 @@ struct RevokeCommand {
     #[arg(long, group = "certificates")]
     file: Option<PathBuf>,
     /// Leave the certificate in this PEM file valid.
-    #[arg(long, conflicts_with = "file", value_name = "FILE")]
+    #[arg(long = "except", alias = "keep", conflicts_with = "file", value_name = "FILE")]
     keep: Option<PathBuf>,
     /// Revoke even if that locks out admin or a running node.
     #[arg(long)]
@@ -106,7 +106,7 @@ fn issue(principal: &str, certs: Option<PathBuf>) -> anyhow::Result<u8> {
             let cert = files.cert.display().to_string().replace('\'', r"'\''");
             note(&format!(
                 "this revokes nothing: any earlier certificate of {principal} stays valid until you run `stoa \
-                 certificate revoke {principal} --keep '{cert}'`"
+                 certificate revoke {principal} --except '{cert}'`"
             ));
         }
     }

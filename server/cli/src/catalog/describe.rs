@@ -38,7 +38,7 @@ pub struct DescribeCommand {
     /// Feature group or view, as PROJECT/NAME@VERSION, or a source, as PROJECT/NAME.
     name: String,
     /// Show the view if a feature group has the same name.
-    #[arg(long)]
+    #[arg(long = "as-view", alias = "view")]
     view: bool,
     #[command(flatten)]
     options: Options,

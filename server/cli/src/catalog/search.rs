@@ -15,7 +15,7 @@ use crate::common::terminal::{note, print_line, print_text};
 
 const EXAMPLES: &str = "Examples:
   stoa search \"basket size\"
-  stoa search price --type \"Decimal128(2)\" --tag money";
+  stoa search price --feature-type \"Decimal128(2)\" --tag money";
 
 /// Search the names, tags and descriptions of projects, entities, feature groups, views and features, best match first.
 /// Prefixes and misspellings also match.
@@ -29,7 +29,7 @@ pub struct SearchCommand {
     #[arg(long, value_enum)]
     kind: Option<Kind>,
     /// Only items in this project.
-    #[arg(long)]
+    #[arg(long = "only", alias = "of", value_name = "PROJECT")]
     of: Option<String>,
     /// Only items whose owner contains this string.
     #[arg(long)]
@@ -41,7 +41,7 @@ pub struct SearchCommand {
     #[arg(long)]
     entity: Option<String>,
     /// Only features of this type.
-    #[arg(long = "type", value_name = "TYPE")]
+    #[arg(long = "feature-type", alias = "type", value_name = "TYPE")]
     ty: Option<String>,
     /// Maximum number of results per cluster.
     #[arg(long, default_value_t = 20)]

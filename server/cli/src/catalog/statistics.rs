@@ -33,7 +33,7 @@ pub struct StatisticsCommand {
     /// Feature group or view, as PROJECT/NAME@VERSION.
     name: String,
     /// Use the view if a feature group has the same name.
-    #[arg(long)]
+    #[arg(long = "as-view", alias = "view")]
     view: bool,
     /// Show only this feature; may be repeated.
     #[arg(long = "feature", value_name = "NAME")]

@@ -37,7 +37,7 @@ pub struct ChangeCommand {
     /// Partition ID.
     partition: u64,
     /// Wait up to this many seconds for the new partitions to start serving.
-    #[arg(long)]
+    #[arg(long, value_name = "SECONDS")]
     wait: Option<u64>,
     #[command(flatten)]
     connect: Connect,

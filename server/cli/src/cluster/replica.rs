@@ -32,7 +32,7 @@ pub enum ReplicaCommand {
 }
 
 /// Without --partition, the node's data is discarded and all its replicas are rebuilt in its current data directory, or
-/// the one it restarts with. Without --to, a replica discards its data only after the other two replicas have all of
+/// the one it restarts with. Without --to-node, a replica discards its data only after the other two replicas have all of
 /// it; if one is down, the rebuild waits for it.
 #[derive(Debug, Args)]
 pub struct ReplaceCommand {
@@ -40,14 +40,14 @@ pub struct ReplaceCommand {
     #[arg(long)]
     partition: Option<u64>,
     /// ID of the node that holds the replica.
-    #[arg(long)]
+    #[arg(long, value_name = "ID")]
     node: u64,
     /// Destination node, in the same zone. Without --partition, all replicas move and the source node is left drained;
     /// replicas that are already moving away keep their destination. Default: rebuild on the current node.
-    #[arg(long)]
+    #[arg(long = "to-node", alias = "to", value_name = "ID")]
     to: Option<u64>,
     /// Wait up to this many seconds for completion.
-    #[arg(long)]
+    #[arg(long, value_name = "SECONDS")]
     wait: Option<u64>,
     #[command(flatten)]
     connect: Connect,
@@ -161,7 +161,9 @@ impl AbortCommand {
 fn replacement(map: &ClusterMap, partition: PartitionId, node: NodeId, to: NodeId) -> anyhow::Result<ReplaceReplica> {
     let replicas = match partition {
         METADATA_PARTITION if to == node => {
-            bail!("a metadata group replica can only be rebuilt with its whole node; omit --partition, or use --to")
+            bail!(
+                "a metadata group replica can only be rebuilt with its whole node; omit --partition, or use --to-node"
+            )
         }
         METADATA_PARTITION => &map.root,
         _ => &map.partition(partition).with_context(|| format!("partition {partition} does not exist"))?.replicas,

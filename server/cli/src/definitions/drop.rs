@@ -25,7 +25,7 @@ const EXAMPLES: &str = "Examples:
   stoa drop group shop/household_activity@1
   stoa drop source shop/prices
   stoa drop training-set shop/march
-  stoa drop grant customers/household_profile@1 --to shop";
+  stoa drop grant customers/household_profile@1 --to-project shop";
 
 /// Remove a view, feature group, source, grant or training set from the catalog. It fails if other definitions
 /// depend on it. For a view or feature group with recent readers or named training sets, it names them and, in a
@@ -94,7 +94,7 @@ enum Target {
         /// Feature group, as PROJECT/NAME@VERSION.
         name: String,
         /// Project that holds the grant.
-        #[arg(long)]
+        #[arg(long = "to-project", alias = "to", value_name = "PROJECT")]
         to: String,
         /// Show which views would be affected, and drop nothing.
         #[arg(long)]

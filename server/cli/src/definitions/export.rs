@@ -21,7 +21,7 @@ pub struct ExportCommand {
     #[arg(value_name = "DIR")]
     dir: PathBuf,
     /// Export only this project.
-    #[arg(long)]
+    #[arg(long, value_name = "PROJECT")]
     only: Option<String>,
     #[command(flatten)]
     connect: Connect,

@@ -9,7 +9,7 @@ use crate::common::options::Options;
 use crate::common::terminal::{note, require_confirmation};
 
 const MORE: &str = "Run this in the cluster that has the fenced copy, or the mirror of a rolled-back cluster. To keep \
-its rows, first run `stoa backup DEST --project PROJECT --mirror` there.";
+its rows, first run `stoa backup DEST --only PROJECT --mirror` there.";
 
 const NOT_COMPARED: &str = "which is down or does not accept your credentials. To compare them, use a certificate of the \
     home cluster, and add this cluster's CA to its ca.pem";

@@ -156,7 +156,7 @@ impl ForceOptions {
         ensure!(
             is_complete || self.accept_incomplete,
             "nothing was changed: cluster {to} has no complete copy. To continue anyway, and restore a backup into it \
-             afterwards, run `stoa federation promote {project} --to {to} --force --accept-incomplete`"
+             afterwards, run `stoa federation promote {project} --to-cluster {to} --force --accept-incomplete`"
         );
         if !self.yes {
             require_confirmation(to)?;

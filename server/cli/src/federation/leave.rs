@@ -82,7 +82,7 @@ impl LeaveCommand {
             ensure!(
                 !is_whole || self.discard_rows,
                 "nothing was changed: this may be the last copy of project {project}. Keep it with `stoa federation \
-                 promote {project} --to {name} --force`, or pass --discard-rows"
+                 promote {project} --to-cluster {name} --force`, or pass --discard-rows"
             );
         }
         Ok(())

@@ -23,7 +23,7 @@ const LIST_LIMIT: Duration = Duration::from_secs(5);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 const MORE: &str = "Example:
-  stoa federation promote shop --to ranking
+  stoa federation promote shop --to-cluster ranking
 
 First add the cluster to the project's `mirrors`. Writes pause during the move, and reads go on. The old cluster becomes \
 a mirror. If the command is interrupted, the move completes or is cancelled within a minute.
@@ -37,7 +37,7 @@ pub struct PromoteCommand {
     #[arg(value_name = "PROJECT")]
     name: String,
     /// The cluster that takes over its writes.
-    #[arg(long, value_name = "CLUSTER")]
+    #[arg(long = "to-cluster", alias = "to", value_name = "CLUSTER")]
     to: String,
     /// Wait up to this many seconds for the mirrors to catch up.
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]

@@ -35,7 +35,7 @@ pub enum SourceCommand {
     /// Discard a source's checkpoints, and continue at another position.
     Rewind {
         /// `earliest`, `latest`, or a record timestamp such as 2027-03-01T12:00:00Z.
-        #[arg(long, value_name = "POSITION", value_parser = parse_start)]
+        #[arg(long, value_parser = parse_start, value_name = "TIME")]
         to: StartPosition,
         #[command(flatten)]
         target: Target,

@@ -7,21 +7,21 @@ use stoa_runtime::cli::Connect;
 use crate::common::python::{execute, job};
 
 const EXAMPLES: &str = "Examples:
-  stoa archive --to /var/lib/stoa-history
-  stoa archive --to s3://features/history --group shop/baskets@1";
+  stoa archive --history /var/lib/stoa-history
+  stoa archive --history s3://features/history --group shop/baskets@1";
 
 #[derive(Debug, Args, Serialize)]
 #[command(after_help = EXAMPLES)]
 pub struct ArchiveCommand {
     /// Directory or s3://BUCKET/PATH for the tables.
-    #[arg(long, value_name = "DEST")]
+    #[arg(long = "history", alias = "to", value_name = "DEST")]
     to: String,
-    /// Archive only this feature group; may be repeated. [default: every feature group with history that you may
+    /// Archive only this feature group, as PROJECT/NAME@VERSION; may be repeated. [default: every feature group with history that you may
     /// archive]
-    #[arg(long = "group", value_name = "PROJECT/NAME@VERSION")]
+    #[arg(long = "group", value_name = "GROUP")]
     groups: Vec<String>,
     /// Continue the table of an earlier feature group with this name, for example after a restore; may be repeated.
-    #[arg(long, value_name = "PROJECT/NAME@VERSION")]
+    #[arg(long, value_name = "GROUP")]
     adopt: Vec<String>,
     /// Commit at least this often.
     #[arg(long, value_name = "SECONDS", default_value_t = 60.0, value_parser = parse_interval)]

@@ -60,7 +60,7 @@ pub struct ReadCommand {
     #[arg(long, value_name = "OLD=NEW")]
     rename: Vec<String>,
     /// The Parquet file to write.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "output", alias = "to", value_name = "FILE")]
     to: String,
     /// Continue even if the history has open gaps.
     #[arg(long)]
@@ -130,7 +130,7 @@ pub struct BackfillCommand {
     ignore_unknown: bool,
     /// Event time for a feature group with `event_time: none`, in microseconds since 1970. It does not fill in empty
     /// times. Required for such a feature group.
-    #[arg(long)]
+    #[arg(long, value_name = "TIME")]
     at: Option<i64>,
     /// Print the report as JSON.
     #[arg(long)]

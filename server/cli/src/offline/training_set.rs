@@ -8,8 +8,8 @@ use crate::common::file_format::FileFormatArgs;
 use crate::common::python::{check_installed, execute, job};
 
 const EXAMPLES: &str = "Examples:
-  stoa training-set shop/rank_products@1 labels.parquet --time ordered_at --to train.parquet --name march
-  stoa training-set --name shop/march --to again.parquet";
+  stoa training-set shop/rank_products@1 labels.parquet --time ordered_at --output train.parquet --name march
+  stoa training-set --name shop/march --output again.parquet";
 
 #[derive(Debug, Args, Serialize)]
 #[command(after_help = EXAMPLES)]
@@ -23,7 +23,7 @@ pub struct TrainingSetCommand {
     #[arg(long, value_name = "COLUMN", requires = "view")]
     time: Option<String>,
     /// The Parquet file to write.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "output", alias = "to", value_name = "FILE")]
     to: String,
     /// Save the training set under this name, so that it can be reproduced.
     #[arg(long)]

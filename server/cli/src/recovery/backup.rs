@@ -47,7 +47,7 @@ pub struct BackupCommand {
     /// Complete the backup even if it has less than a tenth of the previous one's rows.
     #[arg(long)]
     allow_shrink: bool,
-    /// With --project, read the mirror or fenced copy in the cluster of --seeds, which may lack writes.
+    /// With --only, read the mirror or fenced copy in the cluster of --seeds, which may lack writes.
     #[arg(long, requires = "project")]
     mirror: bool,
     /// Read at most this many MiB of rows per second from the cluster.

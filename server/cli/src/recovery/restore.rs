@@ -25,7 +25,7 @@ use crate::recovery::rollback::target::parse_time;
 
 const MORE: &str = "Examples:
   stoa restore /mnt/backups/stoa
-  stoa restore s3://backups/stoa --key-file backup.key --project shop --dry-run
+  stoa restore s3://backups/stoa --key-file backup.key --only shop --dry-run
   stoa restore s3://backups/stoa --before 2026-12-01T14:30 --group shop/prices@1 --overwrite --no-in-place
   stoa restore s3://backups/stoa --group shop/prices@1 --as prices_before
 

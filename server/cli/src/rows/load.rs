@@ -117,7 +117,7 @@ pub struct LoadCommand {
     rows_per_batch: usize,
     /// Event time for a feature group with `event_time: none`, in microseconds since 1970. It does not fill in empty
     /// times. Default: the start time of the load, which is kept when it resumes.
-    #[arg(long)]
+    #[arg(long, value_name = "TIME")]
     at: Option<i64>,
     /// Do not wait for history to be archived. If the archiver falls too far behind, the history gets a gap.
     #[arg(long)]

@@ -215,12 +215,12 @@ impl Metadata {
                 }
                 format!(
                     "node {node} is a running member and uses one of these certificates. Remove the node, or renew its \
-                     certificate and --keep the new one; --force cuts it off now"
+                     certificate and pass the new one to --except; --force cuts it off now"
                 )
             }
             Holder::Client(name) if is_administrator(name) && !self.keeps_administrator(holder, &list.records) => {
                 format!(
-                    "this could lock out {name}. Issue a new certificate, run the command with it, and --keep it; \
+                    "this could lock out {name}. Issue a new certificate, run the command with it, and pass it to --except; \
                      --force skips this check"
                 )
             }

@@ -5,7 +5,9 @@ use serde::Deserialize;
 use stoa_node::{KEYS_PER_CORE_PER_S, Scaling};
 use stoa_protocol::versions::PACKING_VERSION;
 
-use super::{BootstrapConfig, CapacityConfig, ConfigFile, INITIAL_MEMBERS, PartitionsConfig, ScheduleEntry};
+use super::{
+    BootstrapConfig, CapacityConfig, ConfigFile, INITIAL_MEMBERS, PartitionsConfig, SET_PARTITIONS_MAX, ScheduleEntry,
+};
 
 /// For a cluster that is created below version 20, and so will not split as it gains nodes.
 const PARTITIONS_BEFORE_PACKING: usize = 64;
@@ -35,14 +37,37 @@ impl BootstrapFile {
 #[derive(Clone, Copy, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PartitionsFile {
+    split: Option<bool>,
+    merge: Option<bool>,
     split_mib: Option<u64>,
     min: Option<u64>,
 }
 
 impl PartitionsFile {
-    pub fn resolve(self) -> PartitionsConfig {
+    pub fn splits(self) -> bool {
+        self.split.unwrap_or(true)
+    }
+
+    /// Files that are older than the switches enable merges by having this section.
+    fn merges(self) -> bool {
+        self.merge.unwrap_or(self.split.is_none())
+    }
+
+    fn check(self) -> Result<(), String> {
+        if !self.splits() && (self.merges() || self.split_mib.is_some()) {
+            return Err("partitions.merge and partitions.split_mib need partitions.split: true".into());
+        }
+        if !self.merges() && self.min.is_some() {
+            return Err("partitions.min needs partitions.merge: true".into());
+        }
+        Ok(())
+    }
+
+    pub fn resolve(self) -> Option<PartitionsConfig> {
         let PartitionsConfig { split_mib, min } = PartitionsConfig::default();
-        PartitionsConfig { split_mib: self.split_mib.unwrap_or(split_mib), min: self.min.unwrap_or(min) }
+        // No pool has more partitions than this, so none are merged.
+        let min = if self.merges() { self.min.unwrap_or(min) } else { SET_PARTITIONS_MAX as u64 };
+        self.splits().then_some(PartitionsConfig { split_mib: self.split_mib.unwrap_or(split_mib), min })
     }
 }
 
@@ -79,6 +104,7 @@ impl CapacityFile {
 impl ConfigFile {
     pub(super) fn scaling(&self) -> Result<Scaling, String> {
         let (mut scaling, partitions) = (Scaling::default(), self.partitions.unwrap_or_default());
+        partitions.check()?;
         scaling.default_split_size = partitions.split_mib.is_none();
         scaling.default_minimum = partitions.min.is_none();
         scaling.keys_per_core_per_s = match (self.capacity.keys_per_s, self.capacity.keys_per_core_per_s) {

@@ -85,6 +85,28 @@ fn only_omitted_settings_follow_the_size_of_the_node() {
 }
 
 #[test]
+fn splits_and_merges_have_switches() {
+    let resolved = |more: &str| {
+        let config = parse(&format!("{GOOD}{more}")).unwrap();
+        let merges = config.partitions.is_some_and(|sizes| sizes.min < SET_PARTITIONS_MAX as u64);
+        (config.partitions.is_some() || config.placement.split_by_size, merges)
+    };
+    for splits_only in ["", "partitions: {split: true}", "partitions: {merge: false, split_mib: 64}"] {
+        assert_eq!(resolved(splits_only), (true, false), "{splits_only}");
+    }
+    for both in ["partitions: {merge: true}", "partitions: {}", "partitions: {split_mib: 64}"] {
+        assert_eq!(resolved(both), (true, true), "{both}");
+    }
+    for neither in ["partitions: {split: false}", "placement: {split_by_size: false}"] {
+        assert_eq!(resolved(neither), (false, false), "{neither}");
+    }
+    for contradiction in ["split: false, merge: true", "split: false, split_mib: 64", "merge: false, min: 3"] {
+        let error = parse(&format!("{GOOD}partitions: {{{contradiction}}}")).unwrap_err().to_string();
+        assert!(error.contains(" need"), "{error}");
+    }
+}
+
+#[test]
 fn addresses_may_be_host_names() {
     let text = GOOD.replace("addr: 127.0.0.1:", "addr: stoa.example:") + "advertise: 10.1.2.3:7001\n";
     let text = text.replace("stoa.example:7002", "stoa-2.example:7002");

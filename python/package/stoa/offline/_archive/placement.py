@@ -52,7 +52,7 @@ class _Placement:
                 return self._take_over(table, cause)
         if tables and self._adopts and unused.uri != self._status["location"]:
             return self._take_over(tables[-1], "adopted")
-        remedy = f"stoa archive --to {shlex.quote(str(self._destination))} --adopt {self._name}"
+        remedy = f"stoa archive --history {shlex.quote(str(self._destination))} --adopt {self._name}"
         if tables and self._is_reported(tables[-1]):
             raise Conflict(
                 f"another cluster or feature group has continued {tables[-1].storage}; once its archiver has stopped, "

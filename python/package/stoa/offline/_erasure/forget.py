@@ -196,7 +196,7 @@ def search(destination: Storage) -> tuple[set[str], set[str]]:
 
 
 def untrack_hint(error: Exception, destination: str) -> str:
-    hint = f"; if the destination was deleted, run `stoa forget --untrack-history {shlex.quote(destination)}`"
+    hint = f"; if the destination was deleted, run `stoa forget untrack-history {shlex.quote(destination)}`"
     return hint if isinstance(error, NotFound) else ""
 
 

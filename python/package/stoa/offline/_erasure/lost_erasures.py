@@ -35,7 +35,7 @@ def reapply_lost_erasures(link: Link, destination: Storage, group: str) -> None:
         # An archiver's storage permissions may cover only its own tables.
         if not _DENIED.search(str(error)):
             raise
-        log.warning("%s: %s; after a volume rollback, run `stoa forget --reapply` yourself", group, error)
+        log.warning("%s: %s; after a volume rollback, run `stoa forget reapply` yourself", group, error)
 
 
 def record_erasures(sweep: Sweep, destination: Storage) -> None:

@@ -20,7 +20,7 @@ from .sweep import ListedKeys, arrival_us, undecided_reason
 
 _REWRITE_S_MAX = 600.0
 _POLL_S = 0.25
-_REMEDY = "have an administrator run `stoa forget --purge`, or ask for the reader role in project {}"
+_REMEDY = "have an administrator run `stoa forget purge`, or ask for the reader role in project {}"
 
 
 def hide_erased(link: Link, tables: Iterable[Table]) -> None:

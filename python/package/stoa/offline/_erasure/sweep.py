@@ -86,7 +86,7 @@ def arrival_us(state: State, rows: pa.Table) -> Any:
 
 
 def run_command(client: Client, job: Mapping[str, Any]) -> int:
-    """The history part of `stoa forget --purge`."""
+    """The history part of `stoa forget purge`."""
     decisions = Decisions(job["include"], job["exclude_history"], [Storage(one).uri for one in job["history"]])
     own = Sweep(client._link.connection())
     for sweep in (own, *own.members()):
@@ -160,8 +160,8 @@ def _erase_table(sweep: Sweep, work: Mapping[str, Any], decisions: Decisions) ->
         return
     if table.state.cluster not in sweep.clusters() and not {location, _destination(location)} & {*decisions.history}:
         raise StoaError(
-            f"it belongs to another cluster; run `stoa forget --purge --history {shlex.quote(location)}` to erase it "
-            f"too, or `stoa forget --untrack-history {shlex.quote(location)}` to leave it alone"
+            f"it belongs to another cluster; run `stoa forget purge --history {shlex.quote(location)}` to erase it "
+            f"too, or `stoa forget untrack-history {shlex.quote(location)}` to leave it alone"
         )
     undecided = ListedKeys(lists, table.state, {*skipped, *decisions.include})
     if not work["is_confirmed"] and undecided.entities(spec):
@@ -175,13 +175,13 @@ def undecided_reason(entities: Collection[str]) -> str:
     entity, *others = sorted(entities)
     if others:
         return (
-            f"it has erased keys, but not all of its entities were in the plan; run `stoa forget --purge` with "
+            f"it has erased keys, but not all of its entities were in the plan; run `stoa forget purge` with "
             f"--include for each of {', '.join([entity, *others])} that identifies the same people, and "
             "--exclude-history for the others"
         )
     return (
-        f"it has erased keys, but its entity {entity} was not in the plan; run `stoa forget --purge --include "
-        f"{entity}` if it identifies the same people, or `stoa forget --purge --exclude-history {entity}` if not"
+        f"it has erased keys, but its entity {entity} was not in the plan; run `stoa forget purge --include "
+        f"{entity}` if it identifies the same people, or `stoa forget purge --exclude-history {entity}` if not"
     )
 
 

@@ -253,7 +253,7 @@ def _check_same_group(table: Table, loads: list[Load], to_us: int) -> None:
         raise Conflict(
             f"the history of {name} begins at {format_time(first_us)}; earlier rows belong to a previous feature group "
             "with this name. Choose a later time, or join both histories first by restarting the archiver as "
-            f"`stoa archive --to {shlex.quote(numbered[1])} --adopt {name}`"
+            f"`stoa archive --history {shlex.quote(numbered[1])} --adopt {name}`"
         )
 
 

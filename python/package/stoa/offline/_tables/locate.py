@@ -34,7 +34,7 @@ def open_tables(
         if not _belongs_to(link, table, statuses[name]):
             raise NotFound(
                 f"{table.storage} now holds the history of another feature group or cluster, not of {name}; if {name} "
-                "has moved or was recovered, run `stoa archive --to DEST`"
+                "has moved or was recovered, run `stoa archive --history DEST`"
             )
     return tables
 
@@ -49,7 +49,7 @@ def current_tables(
             if not wait:
                 raise Unavailable(
                     f"the rows of {name} were replaced, and its history does not show that yet; wait for the "
-                    "archiver, or run `stoa archive --to DEST`"
+                    "archiver, or run `stoa archive --history DEST`"
                 )
             tables[name] = open_tables(link, [name], meter=meter)[name]
             if _is_behind(link, tables[name]):
@@ -62,7 +62,7 @@ def current_tables(
 def reported_table(status: Mapping[str, Any]) -> Table:
     name = status["group"]
     if not status["location"]:
-        raise Unavailable(f"{name} has not been archived yet; run `stoa archive --to DEST`")
+        raise Unavailable(f"{name} has not been archived yet; run `stoa archive --history DEST`")
     try:
         return Table(Storage(status["location"]))
     except NotFound as error:
@@ -146,7 +146,7 @@ def _flush(link: Link, statuses: dict[str, dict[str, Any]], meter: Meter | None)
             elif time.monotonic() - last_healthy[name] > _TAKEOVER_S:
                 cause = f"is failing: {status['problem']}" if is_running else "is not running"
                 raise Unavailable(
-                    f"the archiver of {name} {cause}; run `stoa archive --to DEST`, or pass wait=False (--no-wait) to "
+                    f"the archiver of {name} {cause}; run `stoa archive --history DEST`, or pass wait=False (--no-wait) to "
                     "use the history as it is"
                 )
         if meter:

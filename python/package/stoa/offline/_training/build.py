@@ -219,7 +219,7 @@ def output_path(job: Mapping[str, Any]) -> str:
     target = absolute_path(job["to"])
     if found := _OTHER_FORMATS.search(target):
         raise InvalidInput(
-            f"the output is always Parquet, but {target} ends in {found[0]}; give --to a name that ends in .parquet"
+            f"the output is always Parquet, but {target} ends in {found[0]}; give --output a name that ends in .parquet"
         )
     if not job.get("overwrite") and _exists(target):
         raise InvalidInput(f"{target} exists; pass --overwrite to replace it")

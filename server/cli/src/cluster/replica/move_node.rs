@@ -1,4 +1,4 @@
-//! `stoa replica replace --node N --to M`: moves all replicas of a node to another one.
+//! `stoa replica replace --node N --to-node M`: moves all replicas of a node to another one.
 
 use anyhow::{bail, ensure};
 use stoa_client::{AdminError, Client};
@@ -43,7 +43,7 @@ pub(super) async fn run(
 
 fn check_target(health: &ClusterHealth, source: &NodeHealth, target: &NodeHealth) -> anyhow::Result<()> {
     let (from, to) = (source.info.id, target.info.id);
-    ensure!(from != to, "--to must name another node; omit it to rebuild node {from} in place");
+    ensure!(from != to, "--to-node must name another node; omit it to rebuild node {from} in place");
     for (what, here, there) in [("zone", &source.info.zone, &target.info.zone), ("pool", &source.pool, &target.pool)] {
         ensure!(here == there, "node {from} is in {what} {here}, but node {to} is in {what} {there}");
     }

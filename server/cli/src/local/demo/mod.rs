@@ -59,7 +59,7 @@ pub struct DemoCommand {
     #[arg(long)]
     json: bool,
     /// Keep the cluster's files and print their location.
-    #[arg(long)]
+    #[arg(long = "keep-files", alias = "keep")]
     keep: bool,
 }
 

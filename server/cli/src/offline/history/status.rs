@@ -76,7 +76,9 @@ pub fn warnings(history: &HistoryStatus) -> Vec<String> {
     let state = match history.state() {
         HistoryState::Archiving => None,
         HistoryState::Stalled => Some(report.problem.clone()),
-        HistoryState::NoArchiver => Some("no archiver is running; start one with `stoa archive --to DEST`".to_owned()),
+        HistoryState::NoArchiver => {
+            Some("no archiver is running; start one with `stoa archive --history DEST`".to_owned())
+        }
     };
     let gaps = match report.open_gaps {
         0 => None,

@@ -15,13 +15,13 @@ use stoa_storage::Storage;
 
 use crate::common::terminal::note;
 
-/// The value of `--project` that selects every project.
+/// The value of `--only` that selects every project.
 const ALL: &str = "*";
 
 /// How often progress is logged when standard error is not a terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct Access {
     /// File with the encryption key, for example from `openssl rand -hex 32`.
     #[arg(long, env = "STOA_BACKUP_KEY_FILE", value_name = "FILE")]
@@ -42,10 +42,13 @@ impl Access {
     }
 }
 
-/// Makes `--project` select what is copied. `STOA_PROJECT` is ignored, so that it cannot silently narrow a backup. An
-/// empty value is rejected, so that an unset shell variable cannot widen a restore.
+/// Turns `--project` into `--only`, which selects what is copied. `STOA_PROJECT` is ignored, so that it cannot silently
+/// narrow a backup. An empty value is rejected, so that an unset shell variable cannot widen a restore.
 pub fn select_project(help: &'static str) -> impl FnOnce(Arg) -> Arg {
-    move |arg| arg.env(None).default_value(ALL).value_parser(NonEmptyStringValueParser::new()).help(help)
+    move |arg| {
+        let arg = arg.long("only").alias("project").help(help);
+        arg.env(None).default_value(ALL).value_parser(NonEmptyStringValueParser::new())
+    }
 }
 
 /// Takes the selected project out of the connection options.

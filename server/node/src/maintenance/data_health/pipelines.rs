@@ -157,7 +157,7 @@ fn erasure_problem(state: &ClusterMetadata, now_us: i64) -> Option<Problem> {
         count => format!("At least {count} erasures are up to {} past their deadlines.", duration(late_us)),
     };
     let problem = Problem::new(kind::ERASURE, "overdue", None, cause)
-        .with_remedy("Run `stoa forget --purge`, which names what it is waiting for.");
+        .with_remedy("Run `stoa forget purge`, which names what it is waiting for.");
     Some(problem.with_figure("erasures", deadlines.len() as f64).with_figure("overdue_seconds", late_us as f64 / 1e6))
 }
 

@@ -81,7 +81,7 @@ impl FederationEndpoint {
 pub(crate) fn refusal(state: &ClusterMetadata, project: &str, member: &str) -> String {
     format!(
         "cluster {member} has taken over project {project} without consent. At home, undo that with `stoa federation \
-         promote {project} --to {} --force`, or accept it with --to {member}",
+         promote {project} --to-cluster {} --force`, or accept it with --to-cluster {member}",
         state.catalog.primary(project)
     )
 }

@@ -241,7 +241,7 @@ impl CatalogRequests {
             if seen.is_none_or(|at| self.ctx.now().since(at) > SILENCE_MAX) {
                 let message = format!(
                     "cluster {} is unreachable, so the mirror of project {project} in cluster {removed} may be its last \
-                     copy. If the cluster is lost, first run `stoa federation promote {project} --to {removed} --force`",
+                     copy. If the cluster is lost, first run `stoa federation promote {project} --to-cluster {removed} --force`",
                     known.cluster
                 );
                 return Err(ErrorBody {

@@ -62,8 +62,8 @@ pub(super) async fn delete(
         let step = match undecided.iter().find(|(of, _)| state.treatment(record, of) == Treatment::Undecided) {
             None => ErasureStep::Scanned(record.progress.ticket),
             Some((entity, group)) => ErasureStep::Failed(format!(
-                "{group} has erased keys, but of an entity that no erasure has named; run `stoa forget --purge \
-                 --include {entity}` if it identifies the same people, or `stoa forget --purge --exclude-history \
+                "{group} has erased keys, but of an entity that no erasure has named; run `stoa forget purge \
+                 --include {entity}` if it identifies the same people, or `stoa forget purge --exclude-history \
                  {entity}` to keep its rows and history; until you decide, a recovery or a volume rollback can erase them"
             )),
         };
