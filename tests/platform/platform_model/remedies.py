@@ -128,7 +128,7 @@ def _complete(world: World, remedy: Remedy) -> tuple[Cluster, list[object]]:
             flags = [word for word in rest if word.startswith("--") and not re.match("--(home|seeds|certs)", word)]
             home = "--home", world.home.seeds, "--home-certs", world.home.certs
             return world.member, ["federation", "join", MEMBER, *flags, "--yes", *home]
-        case ["federation", "promote", project, "--to", target, "--force", *_]:
+        case ["federation", "promote", project, "--to-cluster", target, "--force", *_]:
             world.model.takeovers.append(Takeover(project, now()))
             return world.clusters[target], [*dict.fromkeys([*words, "--continue-history", "--yes"])]
         case ["federation", "discard", *_]:

@@ -184,4 +184,4 @@ def forget(world: World, key: int, *options: str) -> None:
 def reapply_erasures(world: World, name: str) -> None:
     """Rows that were written after an erasure must stay."""
     cluster = world.clusters[name]
-    world.must(cluster, "forget", "--reapply", "--backups", world.backups(cluster), "--yes")
+    world.must(cluster, "forget", "reapply", "--backups", world.backups(cluster), "--yes")

@@ -22,7 +22,7 @@ impl Catalog {
         match self.federation().map(|federation| &federation.home).filter(|home| *home != self.primary(project)) {
             Some(home) => format!(
                 "Define a new version, or add {home} to the project's `mirrors`, run `stoa federation promote {project} \
-                 --to {home}` and {rebuild}, and move the project back"
+                 --to-cluster {home}` and {rebuild}, and move the project back"
             ),
             None => format!("Run {rebuild} and then apply them, or define a new version"),
         }

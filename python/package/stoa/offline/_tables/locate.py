@@ -146,8 +146,8 @@ def _flush(link: Link, statuses: dict[str, dict[str, Any]], meter: Meter | None)
             elif time.monotonic() - last_healthy[name] > _TAKEOVER_S:
                 cause = f"is failing: {status['problem']}" if is_running else "is not running"
                 raise Unavailable(
-                    f"the archiver of {name} {cause}; run `stoa archive --history DEST`, or pass wait=False (--no-wait) to "
-                    "use the history as it is"
+                    f"the archiver of {name} {cause}; run `stoa archive --history DEST`, or pass wait=False "
+                    "(--no-wait) to use the history as it is"
                 )
         if meter:
             meter.show(("archiving", len(tickets) - len(waiting), len(tickets)))
