@@ -126,7 +126,7 @@ def test_an_archiver_erases_many_requests_in_one_rewrite_and_old_tables_too(clus
     assert (len(receipt.history), receipt.status.state, "nodes" in receipt.remaining) == (4, "complete", False)
     assert json.loads(Path("receipt.json").read_text())["status"]["state"] == "complete"
     shutil.rmtree(history)
-    with pytest.raises(stoa.IncompleteErasure, match=f"--untrack-history {history}") as raised:
+    with pytest.raises(stoa.IncompleteErasure, match=f"forget untrack-history {history}") as raised:
         cluster.forget("user", email="third")
     assert waits(cluster, raised.value.receipt.id, "history")
     command(cluster, "forget", "--untrack-history", str(history))

@@ -116,7 +116,7 @@ enum Command {
     /// Infer the definition of a feature group from a file.
     Infer(infer::InferCommand),
     /// Load Parquet files, CSV files or a Delta table into a feature group.
-    Load(load::LoadCommand),
+    Load(Box<load::LoadCommand>),
     /// List the recent loads of a feature group.
     Loads(loads::LoadsCommand),
     /// Write Kafka records to feature groups, as the sources in the catalog define.
@@ -148,7 +148,7 @@ enum Command {
     /// Delete rows of a feature group by their keys.
     Delete(delete::DeleteCommand),
     /// Erase people from all feature groups and from history, and write a receipt.
-    Forget(forget::ForgetCommand),
+    Forget(Box<forget::ForgetCommand>),
     /// Remove a feature view, feature group, source, grant or training set from the catalog.
     Drop(drop::DropCommand),
     /// Create, list and delete API keys.

@@ -48,17 +48,14 @@ impl PartitionsFile {
         self.split.unwrap_or(true)
     }
 
-    /// Files that are older than the switches enable merges by having this section.
+    /// Files that are older than the switches enable merges with sizes, or with an empty section.
     fn merges(self) -> bool {
-        self.merge.unwrap_or(self.split.is_none())
+        self.merge.unwrap_or(self.split.is_none() || self.split_mib.is_some() || self.min.is_some())
     }
 
     fn check(self) -> Result<(), String> {
         if !self.splits() && (self.merges() || self.split_mib.is_some()) {
-            return Err("partitions.merge and partitions.split_mib need partitions.split: true".into());
-        }
-        if !self.merges() && self.min.is_some() {
-            return Err("partitions.min needs partitions.merge: true".into());
+            return Err("partitions.merge, split_mib and min need partitions.split: true".into());
         }
         Ok(())
     }
@@ -67,7 +64,9 @@ impl PartitionsFile {
         let PartitionsConfig { split_mib, min } = PartitionsConfig::default();
         // No pool has more partitions than this, so none are merged.
         let min = if self.merges() { self.min.unwrap_or(min) } else { SET_PARTITIONS_MAX as u64 };
-        self.splits().then_some(PartitionsConfig { split_mib: self.split_mib.unwrap_or(split_mib), min })
+        // `merge: false` alone changes nothing, also in a cluster that does not split by default.
+        let is_enabled = self.split.unwrap_or(self.merges() || self.split_mib.is_some());
+        is_enabled.then_some(PartitionsConfig { split_mib: self.split_mib.unwrap_or(split_mib), min })
     }
 }
 

@@ -94,13 +94,13 @@ fn splits_and_merges_have_switches() {
     for splits_only in ["", "partitions: {split: true}", "partitions: {merge: false, split_mib: 64}"] {
         assert_eq!(resolved(splits_only), (true, false), "{splits_only}");
     }
-    for both in ["partitions: {merge: true}", "partitions: {}", "partitions: {split_mib: 64}"] {
+    for both in ["partitions: {merge: true}", "partitions: {}", "partitions: {split: true, split_mib: 64}"] {
         assert_eq!(resolved(both), (true, true), "{both}");
     }
-    for neither in ["partitions: {split: false}", "placement: {split_by_size: false}"] {
+    for neither in ["partitions: {split: false}", "placement: {split_by_size: false}\npartitions: {merge: false}"] {
         assert_eq!(resolved(neither), (false, false), "{neither}");
     }
-    for contradiction in ["split: false, merge: true", "split: false, split_mib: 64", "merge: false, min: 3"] {
+    for contradiction in ["split: false, merge: true", "split: false, split_mib: 64", "split: false, min: 3"] {
         let error = parse(&format!("{GOOD}partitions: {{{contradiction}}}")).unwrap_err().to_string();
         assert!(error.contains(" need"), "{error}");
     }

@@ -40,16 +40,17 @@ impl OldFlags {
             let (dry_run, yes) = (selection.dry_run, selection.yes);
             return Ok(vec![Action::Reapply(ReapplyCommand { backups, history, dry_run, yes, common })]);
         }
-        if erase.selection.entity.is_some() {
+        if erase.selection.entity.as_ref().is_some_and(|entity| !entity.is_empty()) {
             return Ok(vec![match self.lift {
                 true => Action::Lift(LiftCommand { selection: erase.selection, common }),
                 false => Action::Erase(erase),
             }]);
         }
         let selection = &erase.selection;
+        ensure!(erase.purge || self.status || !self.untrack_history.is_empty(), "the name of the entity is empty");
         let has_files = selection.file.is_some() || erase.receipt.is_some() || !erase.backups.is_empty();
         ensure!(
-            !(has_files || selection.dry_run || self.lift) && selection.exclude.is_empty(),
+            !(has_files || selection.dry_run || self.lift) && selection.exclude.is_empty() && selection.keys.is_empty(),
             "keys, --file, --receipt, --backups, --exclude, --lift and --dry-run need an entity"
         );
         let mut actions = Vec::new();
@@ -67,20 +68,18 @@ impl OldFlags {
     }
 }
 
-/// Parses `stoa forget status status_id=7` as an erasure in the entity `status`, as before that was a subcommand. No
-/// subcommand accepts such arguments.
+/// Parses `stoa forget status status_id=7` as an erasure in the entity `status`, as before that was a subcommand. It is
+/// for arguments that the subcommand has rejected.
 pub(crate) fn parse_as_entity(cli: Command, arguments: &[OsString]) -> Option<ArgMatches> {
-    let selects_keys = |text: &str| match text.strip_prefix("--") {
-        Some(flag) => ["from", "file", "dry-run"].iter().any(|name| flag.starts_with(name)),
-        None => text.contains('='),
-    };
-    arguments.iter().find(|argument| selects_keys(&argument.to_string_lossy()))?;
     // clap cannot remove subcommands, so they get names that no entity has.
     let rename = |action: Command| {
         let name = format!("{} ", action.get_name());
         action.name(&*name.leak())
     };
-    cli.mut_subcommand("forget", |forget| forget.mut_subcommands(rename)).try_get_matches_from(arguments).ok()
+    let cli = cli.mut_subcommand("forget", |forget| forget.mut_subcommands(rename));
+    let matches = cli.try_get_matches_from(arguments).ok()?;
+    let mut keys = matches.subcommand_matches("forget")?.get_many::<String>("keys").unwrap_or_default();
+    keys.all(|key| key.contains('=')).then_some(matches)
 }
 
 #[cfg(test)]
@@ -108,6 +107,13 @@ mod tests {
         ] {
             let new = Vec::from_iter(new.iter().flat_map(|line| actions(line)));
             assert_eq!(format!("{:?}", actions(old)), format!("{new:?}"));
+        }
+    }
+
+    #[test]
+    fn mistakes_in_subcommands_are_usage_errors() {
+        for line in ["status 12 --zone=a", "lift user id=1 --backups b --yes", "purge now"] {
+            assert!(crate::tests::parse(&format!("stoa forget {line}")).is_err(), "{line}");
         }
     }
 
