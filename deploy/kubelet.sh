@@ -12,9 +12,9 @@ Usage: deploy/kubelet.sh tools | system | disk | images
 
 Each stage first runs the earlier ones, unless their results in target/kubelet are up to date.
 
-  tools   Install the Kubernetes programs and CoreDNS
+  tools   Install the Kubernetes programs, CoreDNS and a controller of network policies
   system  Install Debian with a kernel and containerd in a directory
-  disk    Build a disk from it, with the kubelet and kube-proxy
+  disk    Build a disk from it, with the kubelet, kube-proxy and that controller
   images  Boot a copy of the disk once, to import the image in target/packages
   up      Start the cluster, run the command with its KUBECONFIG, and stop it. Without a command, run until interrupted
   enter   Run a command with the cluster of a running `up`
@@ -22,7 +22,7 @@ Each stage first runs the earlier ones, unless their results in target/kubelet a
 Environment:
   STOA_MACHINES  The number of machines, from 1 to 3 [default: 3]
 
-Needs Linux on x86-64, root, what deploy/e2e.sh needs, and Debian's debootstrap, e2fsprogs and qemu-system-x86.
+Needs Linux on x86-64, root, Go, what deploy/e2e.sh needs, and Debian's debootstrap, e2fsprogs and qemu-system-x86.
 END
 }
 
@@ -30,6 +30,7 @@ repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cache=$repository/target/kubelet
 guest=$repository/tests/harness/virtual_cluster/guest
 conda_packages=(kubernetes-node=1.34 coredns=1.8)
+policy_controller=sigs.k8s.io/kube-network-policies/cmd@v0.8.0
 debian_packages=busybox-static,containerd,containernetworking-plugins,iproute2,iptables,linux-image-cloud-amd64,runc
 export PYTHONPATH=$repository/tests/harness PATH=$cache/tools/bin:$PATH:/usr/sbin:/sbin
 
@@ -53,12 +54,14 @@ versions() { stat --format '%n %s %y' "$@"; }
 tools() {
   mkdir -p "$cache/logs"
   "$repository/deploy/e2e.sh" --prepare
-  cached tools "${conda_packages[@]}"
+  cached tools "${conda_packages[@]}" "$policy_controller"
 }
 
 build_tools() {
   rm -rf "$cache/tools"
   micromamba create --yes --quiet --prefix "$cache/tools" --override-channels -c conda-forge "${conda_packages[@]}"
+  CGO_ENABLED=0 GOBIN=$cache/tools/bin go install -ldflags=-s "$policy_controller"
+  mv "$cache"/tools/bin/{cmd,kube-network-policies}
 }
 
 system() {
@@ -82,7 +85,7 @@ disk() {
 
 build_disk() {
   install "$guest/init" "$cache/system"
-  install "$cache"/tools/bin/{kubelet,kube-proxy} "$cache/system/usr/local/bin"
+  install "$cache"/tools/bin/{kubelet,kube-proxy,kube-network-policies} "$cache/system/usr/local/bin"
   cp "$cache"/system/boot/vmlinuz-* "$cache/kernel"
   cp "$cache"/system/boot/initrd.img-* "$cache/initrd"
   rm -f "$cache/disk.ext4"

@@ -21,6 +21,12 @@ const HORIZON_US: i64 = 1_000_000;
 /// A bound on compaction steps, far above what all segments and pages need.
 const STEPS_MAX: usize = 2_000;
 
+/// What rounding up to a page of this system can add to an index, beyond rounding up to 4 KiB.
+fn page_rounding() -> u64 {
+    let simulated = if cfg!(feature = "portable") { 16 << 10 } else { 0 };
+    rustix::param::page_size().max(simulated) as u64 - (4 << 10)
+}
+
 struct Bench {
     group: FeatureGroup,
     partition: Partition,
@@ -200,8 +206,9 @@ fn a_sparse_index_shrinks_to_its_natural_size_while_readers_find_every_row() {
     });
     let (after, never_had_more) = (bench.partition.memory(), never.partition.memory());
     // A merged segment is at most half full, whereas a split one is at least half full.
-    assert!(after.index <= never_had_more.index * 3 / 2, "{after:?}, and never had more: {never_had_more:?}");
-    assert!(after.index * 20 < full.index && after.total < full.total / 10, "full {full:?}, after {after:?}");
+    let index = after.index - page_rounding();
+    assert!(index <= never_had_more.index * 3 / 2, "{after:?}, and never had more: {never_had_more:?}");
+    assert!(index * 20 < full.index && after.total < full.total / 10, "full {full:?}, after {after:?}");
     // After all rows are written again, the index has its original size.
     bench.write(0..FEW.start, value);
     bench.partition.check();
@@ -257,6 +264,6 @@ fn a_restored_index_shrinks_like_any_other() {
     bench.delete(0..LEFT.start);
     bench.compact_fully(|_| {});
     let after = bench.partition.memory();
-    assert!(after.index * 3 < restored.index * 2, "restored {restored:?}, after {after:?}");
+    assert!((after.index - page_rounding()) * 3 < restored.index * 2, "restored {restored:?}, after {after:?}");
     bench.check(LEFT, Value::Int);
 }

@@ -37,7 +37,8 @@ class VirtualCluster(ControlPlane):
         run("ip", "-batch", "-", stdin=f"tuntap add {tap} mode tap\nlink set {tap} master pods up\n{machine.route}")
         archive = SCRATCH / f"{machine.name}.tar"
         kubeconfig = run("kubectl", "config", "view", "--raw", "--flatten")
-        qemu.write_archive(archive, "run-kubelet.sh", machine.files(self._machines, kubeconfig))
+        files = machine.files(self._machines, kubeconfig, self.ca.read_text(), self._token)
+        qemu.write_archive(archive, "run-kubelet.sh", files)
         # The machines share the disk, and each writes to its own temporary file.
         self._start(
             *qemu.command(self._cache, qemu.drive(self._cache / "images.ext4", "snapshot=on"), archive),

@@ -5,7 +5,7 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from kubernetes_cluster.api import Json
+from kubernetes_cluster.api import PORT, Json
 from kubernetes_cluster.control_plane import HOSTNAME_LABEL, ZONES
 from kubernetes_cluster.network import GATEWAY
 
@@ -49,7 +49,7 @@ class Machine:
         """The command of `ip` with which others reach this machine's pods."""
         return f"route add {self.pod_network} via {self.ip}"
 
-    def files(self, machines: Sequence["Machine"], kubeconfig: str) -> dict[str, str]:
+    def files(self, machines: Sequence["Machine"], kubeconfig: str, ca: str, token: str) -> dict[str, str]:
         """What `guest/run-kubelet.sh` reads, by path."""
         network = [
             f"address add {self.ip}/24 dev eth0",
@@ -59,7 +59,11 @@ class Machine:
             *(other.route for other in machines if other != self),
         ]
         variables = {"name": self.name, "zone": self.zone, "address": self.ip, "volumes": str(_VOLUMES)}
+        # The controller of network policies expects to run in a pod.
+        variables |= {"KUBERNETES_SERVICE_HOST": GATEWAY, "KUBERNETES_SERVICE_PORT": str(PORT)}
         return {
+            "run/secrets/kubernetes.io/serviceaccount/ca.crt": ca,
+            "run/secrets/kubernetes.io/serviceaccount/token": token,
             "etc/hosts": f"127.0.0.1 localhost\n{self.ip} {self.name}\n",
             "etc/cni/net.d/pods.conflist": json.dumps(self._cni()),
             "etc/kubernetes/kubeconfig": kubeconfig,
