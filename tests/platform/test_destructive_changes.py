@@ -5,7 +5,7 @@ import urllib.request
 
 import pytest
 
-from documents import CUSTOMER, group, project, table
+from documents import CUSTOMER, group, project, table, view
 from recovery_cluster import Cluster
 from testbed import Testbed
 
@@ -35,8 +35,10 @@ def test_plans_count_the_rows_that_they_delete(cluster: Cluster) -> None:
         assert vars(client.apply(typo).losses["group shop/scores@1"]) == loss
 
     empty = cluster.definitions(project("shop"))
+    cluster.apply(view("shop/scores"))
     refused = cluster.run("drop", "group", "shop/scores@1", "--dry-run")
     assert refused.code == 0 and "deletes 102 rows" in refused.output and "is read by views" in refused.output
+    cluster.must("drop", "view", "shop/scores@1")
     assert "deletes 102 rows" in cluster.must("plan", empty, "--delete")
     assert "deletes 102 rows" in cluster.must("apply", empty, "--delete")
     missing = cluster.run("drop", "group", "shop/scores@1", "--dry-run")
