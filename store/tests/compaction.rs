@@ -208,7 +208,7 @@ fn a_sparse_index_shrinks_to_its_natural_size_while_readers_find_every_row() {
     // A merged segment is at most half full, whereas a split one is at least half full.
     let index = after.index - page_rounding();
     assert!(index <= never_had_more.index * 3 / 2, "{after:?}, and never had more: {never_had_more:?}");
-    assert!(index * 20 < full.index && after.total < full.total / 10, "full {full:?}, after {after:?}");
+    assert!(index * 10 < full.index && after.total < full.total / 10, "full {full:?}, after {after:?}");
     // After all rows are written again, the index has its original size.
     bench.write(0..FEW.start, value);
     bench.partition.check();

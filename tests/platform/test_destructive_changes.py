@@ -34,11 +34,11 @@ def test_plans_count_the_rows_that_they_delete(cluster: Cluster) -> None:
         assert message in repr(client.plan(typo))
         assert vars(client.apply(typo).losses["group shop/scores@1"]) == loss
 
-    empty = cluster.definitions(project("shop"))
     cluster.apply(view("shop/scores"))
     refused = cluster.run("drop", "group", "shop/scores@1", "--dry-run")
     assert refused.code == 0 and "deletes 102 rows" in refused.output and "is read by views" in refused.output
     cluster.must("drop", "view", "shop/scores@1")
+    empty = cluster.definitions(project("shop"))
     assert "deletes 102 rows" in cluster.must("plan", empty, "--delete")
     assert "deletes 102 rows" in cluster.must("apply", empty, "--delete")
     missing = cluster.run("drop", "group", "shop/scores@1", "--dry-run")
