@@ -10,6 +10,8 @@ import pytest
 from documents import CUSTOMER, SUMS, N, ago, group, project, table, view
 from node_processes import stop
 from recovery_cluster import Cluster
+from stoa.offline._archive.archiver import Options
+from stoa.offline._archive.placement import table_for
 from stoa.offline._tables.state import State
 from stoa.offline._tables.storage import Storage
 from stoa.offline._tables.table import Table
@@ -50,6 +52,20 @@ def check(cluster: Cluster, moments: list[Moment], **options: Any) -> None:
 def roll_back(cluster: Cluster) -> None:
     for name in GROUPS:
         cluster.must("rollback", f"{name}@1", "--yes")
+
+
+def test_a_restore_before_the_first_commit_is_a_late_start(cluster: Cluster, backups: str) -> None:
+    cluster.apply(*DEFINITIONS)
+    write(cluster, {1: 1})
+    cluster.must("backup", backups)
+    with cluster.client() as client:
+        for status in client._link.connection().histories():
+            table_for(client._link, Options(str(cluster.history)), status)
+    cluster.must("restore", backups, "--overwrite")
+    archive(cluster)
+    for name in GROUPS:
+        assert [(gap.cause, gap.repaired) for gap in state(cluster, name).gaps] == [("late_start", True)]
+    assert cluster.train(SCORES, [(1, ago())], accept_gaps=True) == observe(cluster)[1][SCORES][:1]
 
 
 @pytest.mark.full

@@ -209,6 +209,9 @@ class _Placement:
             # them back.
             gaps = with_loss(old, "overflow", at_us)
             new = after_load(replace(old, gaps=gaps, fill=None), missed[-1], self._spec)
+        elif missed and old.position is None and not (old.gaps or old.switches or self._takeover):
+            # A restore came before the table's first commit. The cluster has lost nothing.
+            new = replace(new, gaps=tuple(replace(gap, cause="late_start") for gap in new.gaps))
         elif old.cluster != generations.cluster:
             # The stream of a former mirror repeats the old cluster's writes.
             new = replace(new, skip_before_us=at_us if cause == "moved" else old.complete_us or 0)
