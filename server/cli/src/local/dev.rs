@@ -140,13 +140,11 @@ impl DevCommand {
             DevNode::start(&config).await
         };
         match on(self.http.unwrap_or(HTTP_PORT)).await {
-            Err(error)
-                if self.http.is_none()
-                    && error
-                        .downcast_ref::<io::Error>()
-                        .is_some_and(|error| error.kind() == io::ErrorKind::AddrInUse) =>
-            {
-                on(0).await
+            Err(error) if error.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::AddrInUse) => {
+                match self.http {
+                    Some(_) => Err(error.context("a port is in use; if it is that of --http, choose another")),
+                    None => on(0).await,
+                }
             }
             started => started,
         }

@@ -56,7 +56,8 @@ pub fn begin_in_small_pages() {
         INITIAL_MAPPING.get_or_init(|| initial).keep_pages_small();
     }
     // With pages of 16 or 64 KiB, a huge page has 32 or 512 MiB. That is too much for any part of the process.
-    #[cfg(target_os = "linux")]
+    // x86-64 has no such pages, and this call crashes under Valgrind, which counts instructions there.
+    #[cfg(all(target_os = "linux", not(target_arch = "x86_64")))]
     if rustix::param::page_size() > 4 << 10 {
         let _best_effort = rustix::thread::disable_transparent_huge_pages(true);
     }
