@@ -24,6 +24,10 @@ REGRESSIONS = {
         f"grant:{GROUP} revoke_in_use:{GROUP} restore:{GROUP}:0 grant:{GROUP}",
     ),
     "history_after_an_abandoned_restore": ("history restore", f"abandon_restore:{GROUP}"),
+    "history_after_an_abandoned_restore_into_a_group_that_was_defined_again": (
+        "drops history restore",
+        f"write:{GROUP}:low backup:home drop:{GROUP} create:{GROUP} restore:{GROUP}:0 abandon_restore:{GROUP}",
+    ),
     "history_after_restoring_into_a_group_that_was_defined_again": (
         "drops history restore",
         f"drop:{GROUP} create:{GROUP} write_late:{GROUP} restore:{GROUP}:0 train:{GROUP} "

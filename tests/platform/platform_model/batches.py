@@ -101,7 +101,9 @@ def abandon_restore(world: World, group: str) -> None:
         stop(process)
     _refusal(world, group, "unavailable")
     world.must(cluster, "restore", "--abandon", f"{group}@1")
-    model.groups[group] = model.backed_up(group, 0).replaced_by([])
+    current, saved = model.groups[group], model.backed_up(group, 0)
+    # A group that was created again has a new history, which only restored rows would have entered.
+    model.groups[group] = (saved if saved.created == current.created else current).replaced_by([])
     checks.check(world)
     if model.has_history(group):
         checks.check_history(world, group)
