@@ -102,6 +102,8 @@ def abandon_restore(world: World, group: str) -> None:
     _refusal(world, group, "unavailable")
     world.must(cluster, "restore", "--abandon", f"{group}@1")
     current, saved = model.groups[group], model.backed_up(group, 0)
+    if saved.created != current.created:
+        model.unconfirmed_recoveries.add(group)
     # A group that was created again has a new history, which only restored rows would have entered.
     model.groups[group] = (saved if saved.created == current.created else current).replaced_by([])
     checks.check(world)

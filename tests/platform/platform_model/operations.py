@@ -168,6 +168,9 @@ def _replace(world: World, replacements: dict[str, Group], *command: object) -> 
     found = world.export()
     for name, new in replacements.items():
         model.previous[name] = model.groups[name]
+        if new.created != model.groups[name].created:
+            # If no archiver has started a table for the new group yet, the backup's table continues, with a gap.
+            model.unconfirmed_recoveries.add(name)
         events = model.groups[name].restored_from(new).events
         model.groups[name] = checks.adopt_definition(found, name, model.groups[name], new).with_events(events)
         if model.groups[name].ttl != model.previous[name].ttl:
