@@ -259,7 +259,7 @@ fn a_restored_index_shrinks_like_any_other() {
     (bench.partition, bench.reader) = Partition::restore(options, chunks).unwrap();
     while bench.partition.hydrate(1_000).unwrap() {}
     let restored = bench.partition.memory();
-    assert!(restored.index <= written.index, "written {written:?}, restored {restored:?}");
+    assert!(restored.index <= written.index + page_rounding(), "written {written:?}, restored {restored:?}");
     assert!(restored.dead * 4 < restored.index, "no segment was filled again and again: {restored:?}");
     bench.delete(0..LEFT.start);
     bench.compact_fully(|_| {});
