@@ -146,3 +146,22 @@ def test_a_lost_erasure_clears_aggregates_that_have_later_events_in_its_hop(clus
     cluster.write("shop/sums", {1: 5})
     finish(cluster)
     assert [total for _, total in cluster.read("shop/sums", [1, 2])] == [5, 202]
+
+
+def test_a_mirror_that_is_copied_during_an_erasure_keeps_what_came_later(federation: tuple[Cluster, Cluster]) -> None:
+    home, member = federation
+    people = "shop/people"
+    home.apply(project("shop", cluster="ranking"), project("crm"), CUSTOMER, *table(people), group("crm/probe"))
+    member.write(people, {1: 1}, -240)
+    # The command waits for node 3 after it has listed the keys, and the cluster finishes it when its lease ends.
+    home.kill(3)
+    command = home.spawn("forget", "forget", "customer", "customer_id=1,2", "--yes")
+    ages = iter(range(9_000, 0, -1))
+    until(lambda: is_blocked(home, "crm/probe", 1, ages))
+    stop(command)
+    home.up()
+    member.write(people, {2: 22}, -5)
+    home.apply(project("shop", cluster="ranking", mirrors=["home"]))
+    finish(home)
+    for cluster in federation:
+        cluster.reads(people, {1: GONE, 2: 22}, seconds=10)

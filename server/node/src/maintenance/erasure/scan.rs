@@ -85,6 +85,8 @@ impl Eraser {
         let examiner = Arc::new(Examiner::new(state.erasures.list(scan.salt)?, group, ALL_ERASURES)?);
         // A mirror of aggregates logs whole rows, which explain nothing. Its source decides.
         let is_checked = group.event_time.is_some() && (is_primary || !group.has_aggregates());
+        // Nor does the log of a mirror explain the rows that it began with.
+        let has_source = !is_primary && !state.catalog.is_fenced(group.id);
         let unapplied = Arc::new(BTreeSet::from_iter(scan.unapplied_us.into_iter().filter(|_| is_checked)));
         self.clock.check_time(&hosted)?;
         self.access.audit_bulk(&who, "erase rows", &group.project).await?;
@@ -113,6 +115,7 @@ impl Eraser {
                     response.next = Some(scan.from);
                     return Ok(response);
                 }
+                suspects.values_mut().filter(|_| has_source).for_each(|suspect| suspect.ahead_us.clear());
                 response.later.extend(suspects.values().filter_map(Suspect::later_cutoff));
                 found.iter().for_each(|row| _ = suspects.remove(&row.key));
                 suspects.retain(|_, of| of.shares_hop && !of.is_clear);
