@@ -11,6 +11,7 @@ use std::os::fd::OwnedFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{self as unix, UnixDatagram};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 pub use mapping::{HeapMapping, lock_mapped_files};
 use memmap2::{Advice, Mmap, MmapMut};
@@ -57,7 +58,9 @@ pub(crate) fn enlarge_buffers(socket: &OwnedFd, bytes: usize) {
     // Linux reports twice the usable size, to account for its own overhead.
     let receive = sockopt::socket_recv_buffer_size(socket).unwrap_or(0) / 2;
     let send = sockopt::socket_send_buffer_size(socket).unwrap_or(0) / 2;
-    if receive < bytes || send < bytes {
+    // A container cannot raise these limits, and a node opens a socket for each of its internal clients.
+    static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+    if (receive < bytes || send < bytes) && !HAS_WARNED.swap(true, Ordering::Relaxed) {
         tracing::warn!(
             target: "stoa_env::transport::socket",
             asked = bytes,
