@@ -70,7 +70,9 @@ class Teams:
         assert [row["values"]["n"] for row in read.json()["rows"]] == list(range(4000))
 
     @contextmanager
-    def sent(self, method: str, path: str, key: str, body: bytes, length: int, more: str = "") -> Iterator[socket.socket]:
+    def sent(
+        self, method: str, path: str, key: str, body: bytes, length: int, more: str = ""
+    ) -> Iterator[socket.socket]:
         """A connection that has announced a body of `length` bytes, and sent only `body`. `more` has headers."""
         with socket.create_connection(("127.0.0.1", self.cluster.ports[1]), timeout=60) as connection:
             head = f"{method} {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {key}\r\n{more}"
