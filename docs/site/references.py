@@ -1,4 +1,4 @@
-"""Regenerates the references of definitions and Helm values. Run it after you change their sources."""
+"""Regenerates the references of definitions, Helm values, limits and configuration from their sources."""
 
 import json
 import re
@@ -7,10 +7,13 @@ from pathlib import Path
 
 import yaml
 
+from placeholders import Placeholders
 from schemas import Schema, allowed, field_table, sentence, table
 
 ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/stoa"
+# Their names do not end in `.md`, so that the site and the tests of the manual do not take them for pages.
+TEMPLATES = ROOT / "docs/site/templates"
 MARKER = "<!-- Generated below this line: target/site-python/bin/python docs/site/references.py -->\n"
 # Kubernetes defines these mappings, so each is one row.
 KUBERNETES_VALUES = {"resources", "podSecurityContext"}
@@ -79,7 +82,9 @@ def pages() -> dict[Path, str]:
     """The text that each page should have."""
     generated = {"definitions.md": definitions(), "helm-values.md": helm_values()}
     paths = {ROOT / "docs/reference" / name: text for name, text in generated.items()}
-    return {page: page.read_text().partition(MARKER)[0] + MARKER + text for page, text in paths.items()}
+    appended = {page: page.read_text().partition(MARKER)[0] + MARKER + text for page, text in paths.items()}
+    fill = Placeholders(ROOT).fill
+    return appended | {ROOT / "docs/reference" / file.stem: fill(file) for file in TEMPLATES.glob("*.md.in")}
 
 
 if __name__ == "__main__":

@@ -6,7 +6,8 @@ import re
 
 import references
 from cluster import Cluster
-from references import ROOT
+from placeholders import Placeholders
+from references import ROOT, TEMPLATES
 
 
 def test_generated_pages_are_current():
@@ -25,10 +26,17 @@ def test_the_openapi_document_is_the_one_that_nodes_serve(tmp_path):
 
 
 def test_the_configuration_reference_has_the_keys_that_nodes_accept():
-    """The page is written by hand. Keys are compared by name, without their sections."""
+    """The rows of the template are written by hand. Keys are compared by name, without their sections."""
     runtime = ROOT / "server/runtime/src"
     source = "".join(file.read_text() for file in [runtime / "config.rs", *runtime.glob("config/*.rs")])
     structs = "".join(re.findall(r"(?ms)^#\[serde\([^\n]*deny_unknown_fields.*?^}", source))
     accepted = re.findall(r"(?m)^    (?:pub )?(\w+):", re.sub(r"#\[serde\(skip\)\]\n.*", "", structs))
     keys = re.findall(r"(?m)^\| `([a-z][\w.\[\]]*)` \|", (ROOT / "docs/reference/configuration.md").read_text())
     assert set(re.findall(r"\w+", " ".join(keys))) == set(accepted)
+
+
+def test_the_configuration_reference_takes_every_range_from_the_code():
+    template = (TEMPLATES / "configuration.md.in").read_text()
+    keys = re.findall(r"(?m)^\| `([^`]+)` \|.*\{\{(?:range|high)\}\}", template)
+    # The highest version is described in words.
+    assert {*keys, "cluster.version_max"} == set(Placeholders(ROOT).ranges)
