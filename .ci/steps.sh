@@ -18,16 +18,23 @@ stage() {
   [[ " ${STOA_STAGES:-$1} " == *" $1 "* ]]
 }
 
-# `python_with DIRECTORY REQUIREMENTS [PIP_OPTION]...` creates a virtual environment, unless it is up to date.
+# `python_with DIRECTORY REQUIREMENTS [PIP_OPTION]...` creates a virtual environment with the Python that
+# `.python-version` names, unless it already has that interpreter and these requirements.
 python_with() {
-  local wanted fast=$repository/target/python-tools/bin
-  wanted=$(cat "$2")
+  local wanted python uv=$repository/target/uv/bin/uv
+  python=python$(<"$repository/.python-version")
+  # The interpreter itself, not a version manager's shim or a link in another virtual environment.
+  python=$("$python" -c 'import os, sys; print(os.path.realpath(sys.executable))') || {
+    echo "error: install Python $(<"$repository/.python-version") and add it to PATH" >&2
+    return 1
+  }
+  wanted=$(echo "# $python, $("$python" --version)" && cat "$2")
   [ "$wanted" != "$(cat "$1/installed.txt" 2>/dev/null)" ] || return 0
-  if [ -x "$fast/uv" ]; then
-    "$fast/uv" venv --quiet --clear --seed --no-project --python "$fast/python" "$1"
-    step "$fast/uv" pip install --quiet --python "$1/bin/python" "${@:3}" -r - <<<"$wanted"
+  if [ -x "$uv" ]; then
+    "$uv" venv --quiet --clear --seed --no-project --python "$python" "$1"
+    step "$uv" pip install --quiet --python "$1/bin/python" "${@:3}" -r - <<<"$wanted"
   else
-    python3 -m venv --clear "$1"
+    "$python" -m venv --clear "$1"
     step "$1/bin/pip" install --quiet --no-compile --disable-pip-version-check "${@:3}" -r /dev/stdin <<<"$wanted"
   fi
   echo "$wanted" >"$1/installed.txt"
