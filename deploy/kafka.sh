@@ -20,7 +20,7 @@ Environment:
   STOA_KAFKA_CLUSTER_ID       Cluster ID of a new data directory [default: random]
   STOA_KAFKA_PROPERTIES       More server properties, one NAME=VALUE on each line. They override the defaults
 
-Needs Java 17 or later, and Maven for the first download.
+Needs Java 25 or later, and Maven for the first download.
 END
 }
 
@@ -43,7 +43,7 @@ fail() {
 need_java() {
   local major
   major=$(java -version 2>&1 | sed -n 's/.* version "\([0-9]*\).*/\1/p') || true
-  [ "${major:-0}" -ge 17 ] || fail 'Kafka needs Java 17 or later. On Debian or Ubuntu: apt-get install default-jre-headless'
+  [ "${major:-0}" -ge 25 ] || fail 'Kafka needs Java 25 or later. Install it, and put its java on PATH'
 }
 
 fetch() {

@@ -16,7 +16,7 @@ def compile_programs(work):
     if not (shutil.which("mvn") and shutil.which("javac")):
         pytest.skip("needs Maven and a JDK")
     shutil.copy(_JAVA / "pom.xml", work)
-    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath"
+    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath"
     subprocess.run(["mvn", "--batch-mode", "-q", goal, "-Dmdep.outputFile=classpath"], cwd=work, check=True)
     path = f"{work / 'classes'}:{(work / 'classpath').read_text()}"
     programs = [_JAVA / f"src/test/java/stoa/client/{name}.java" for name in _PROGRAMS]

@@ -14,7 +14,7 @@ from offline_support import DAY_US, append, create_table, definition_of
 _POM = """<project>
   <modelVersion>4.0.0</modelVersion><groupId>test</groupId><artifactId>delta</artifactId><version>1</version>
   <dependencies>
-    <dependency><groupId>io.delta</groupId><artifactId>delta-spark_4.2_2.13</artifactId><version>4.4.1</version></dependency>
+    <dependency><groupId>io.delta</groupId><artifactId>delta-spark_4.3_2.13</artifactId><version>4.5.0</version></dependency>
   </dependencies>
 </project>"""
 

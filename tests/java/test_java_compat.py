@@ -16,7 +16,7 @@ COMPAT = REPOSITORY / "tests/compat"
 SOURCES = "java/src/main/java"
 # Both releases have the Java client in another directory.
 RELEASED_SOURCES = f"clients/{SOURCES}"
-PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1"
+PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0"
 SHORT_RUN = "-XX:TieredStopAtLevel=1"
 
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 DOWNLOADS = Path(os.environ.get("STOA_KAFKA_DOWNLOADS", REPOSITORY / "target/kafka")).resolve()
-REGISTRY_VERSION = "2.3.1.Final"
-REGISTRY_JAR = DOWNLOADS / f"apicurio-{REGISTRY_VERSION}/apicurio-registry-app-{REGISTRY_VERSION}-runner.jar"
+REGISTRY_VERSION = "3.3.3"
+REGISTRY_JAR = DOWNLOADS / f"apicurio-{REGISTRY_VERSION}/quarkus-run.jar"
 
 
 def download() -> None:

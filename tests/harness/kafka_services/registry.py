@@ -13,7 +13,7 @@ from cluster import until
 from kafka_services.downloads import REGISTRY_JAR
 from ports import free_ports
 
-API = "/apis/ccompat/v6"
+API = "/apis/ccompat/v7"
 
 
 class Registry:
@@ -27,8 +27,10 @@ class Registry:
         self.client = SchemaRegistryClient({"url": self.url, "timeout": 90})
 
     def __enter__(self) -> Self:
-        java = ["java", "-Xmx384m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+        java = ["java", "-Xmx384m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dquarkus.otel.sdk.disabled=true"]
         listen = ["-Dquarkus.http.host=127.0.0.1", f"-Dquarkus.http.port={self.port}"]
+        # By default, all registries would open the same management port, on every interface.
+        listen += ["-Dquarkus.management.host=127.0.0.1", "-Dquarkus.management.port=0"]
         with (self.dir / "registry.log").open("wb") as log:
             self.process = subprocess.Popen(
                 [*java, *listen, "-jar", REGISTRY_JAR], cwd=self.dir, stdout=log, stderr=log

@@ -138,7 +138,7 @@ final class Call<T> {
 
     /** How long to wait for the newest attempt. */
     private long hedgeDelayNs() {
-        Target newest = waiting.get(waiting.size() - 1).target;
+        Target newest = waiting.getLast().target;
         OptionalLong usualNs = hedgeDelay == null ? OptionalLong.empty() : hedgeDelay.delayNs(newest);
         // If a hedge is slow too, the cause is probably in this JVM, so each further one waits twice as long.
         return usualNs.isEmpty()

@@ -29,18 +29,15 @@ public final class CallReport {
         ERROR;
 
         static Outcome of(Object value, Throwable error) {
-            if (error == null) {
-                return value instanceof Answer answer && !answer.isComplete() ? PARTIAL : OK;
-            } else if (error instanceof StoaException.Rejected) {
-                return REJECTED;
-            } else if (error instanceof StoaException.Unavailable) {
-                return UNAVAILABLE;
-            } else if (error instanceof StoaException.DeadlineExceeded) {
-                return DEADLINE_EXCEEDED;
-            } else if (error instanceof OutcomeUnknownException) {
-                return UNKNOWN;
-            }
-            return error instanceof CancellationException ? CANCELLED : ERROR;
+            return switch (error) {
+                case null -> value instanceof Answer answer && !answer.isComplete() ? PARTIAL : OK;
+                case StoaException.Rejected _ -> REJECTED;
+                case StoaException.Unavailable _ -> UNAVAILABLE;
+                case StoaException.DeadlineExceeded _ -> DEADLINE_EXCEEDED;
+                case OutcomeUnknownException _ -> UNKNOWN;
+                case CancellationException _ -> CANCELLED;
+                default -> ERROR;
+            };
         }
     }
 

@@ -94,17 +94,16 @@ final class Layout {
 
     private Slot slot(Field field) {
         MinorType type = Types.getMinorTypeForArrowType(field.getType());
-        int bits =
-                switch (type) {
-                    case BIT -> 1;
-                    case TINYINT -> 8;
-                    case SMALLINT -> 16;
-                    case INT, FLOAT4, DATEDAY -> 32;
-                    case BIGINT, FLOAT8, TIMESTAMPMICROTZ -> 64;
-                    case DECIMAL -> 128;
-                    case VARCHAR, VARBINARY, LIST, FIXED_SIZE_LIST -> 0;
-                    default -> throw new IllegalArgumentException("unsupported type " + type);
-                };
+        int bits = switch (type) {
+            case BIT -> 1;
+            case TINYINT -> 8;
+            case SMALLINT -> 16;
+            case INT, FLOAT4, DATEDAY -> 32;
+            case BIGINT, FLOAT8, TIMESTAMPMICROTZ -> 64;
+            case DECIMAL -> 128;
+            case VARCHAR, VARBINARY, LIST, FIXED_SIZE_LIST -> 0;
+            default -> throw new IllegalArgumentException("unsupported type " + type);
+        };
         boolean isList = type == MinorType.LIST || type == MinorType.FIXED_SIZE_LIST;
         Batch.require(field.getName() != null && field.getDictionary() == null, "unsupported field");
         Batch.require(field.getChildren().size() == (isList ? 1 : 0), "wrong number of child fields");

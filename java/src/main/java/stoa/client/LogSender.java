@@ -42,7 +42,7 @@ final class LogSender {
      * last record was added, so a flush does not take longer for a longer backlog.
      */
     Result send(List<LogRecord> records) {
-        long endNs = records.get(records.size() - 1).addedNs() + LogBuffer.LINGER_NS + timeoutNs;
+        long endNs = records.getLast().addedNs() + LogBuffer.LINGER_NS + timeoutNs;
         if (endNs - System.nanoTime() <= 0) {
             return Result.failed(lastError == null ? "the cluster takes rows too slowly" : lastError);
         }

@@ -10,7 +10,6 @@ import java.util.concurrent.locks.ReentrantLock;
 final class RowBuffer {
     private final String group;
     private final BufferOptions options;
-    /** Not a monitor, which would pin virtual threads while they wait. */
     private final ReentrantLock lock = new ReentrantLock();
 
     private final Condition hasWork = lock.newCondition();
@@ -130,7 +129,7 @@ final class RowBuffer {
                 }
                 try {
                     hasWork.awaitNanos(dueInNs);
-                } catch (InterruptedException ignored) {
+                } catch (InterruptedException _) {
                     // Only closing ends the sender, because flushes wait for it.
                 }
             }

@@ -16,10 +16,7 @@ public abstract sealed class StoaException extends RuntimeException {
     private final Problem problem;
 
     private StoaException(String message, Problem problem, List<IOException> failures) {
-        super(
-                failures.isEmpty()
-                        ? message
-                        : message + "; " + failures.get(failures.size() - 1).getMessage());
+        super(failures.isEmpty() ? message : message + "; " + failures.getLast().getMessage());
         this.problem = problem;
         failures.forEach(this::addSuppressed);
     }

@@ -86,13 +86,12 @@ final class Wire {
                 if (result.bytesProduced() > 0) {
                     return result.bytesProduced();
                 }
-                int progress =
-                        switch (result.getStatus()) {
-                            case OK -> 1;
-                            case CLOSED -> -1;
-                            case BUFFER_UNDERFLOW -> refill();
-                            case BUFFER_OVERFLOW -> throw new SSLException("a TLS record is too large");
-                        };
+                int progress = switch (result.getStatus()) {
+                    case OK -> 1;
+                    case CLOSED -> -1;
+                    case BUFFER_UNDERFLOW -> refill();
+                    case BUFFER_OVERFLOW -> throw new SSLException("a TLS record is too large");
+                };
                 if (progress <= 0) {
                     return progress;
                 }

@@ -18,9 +18,11 @@ class DeprecationTest extends MockFixture {
                 entry.getMessage().startsWith("view ") && logged.add(entry.getLevel() + " " + entry.getMessage()));
         opened.push(() -> logger.setFilter(null));
         var header = new AtomicReference<>("");
-        node("a", () -> new String(keptAlive(well()), StandardCharsets.ISO_8859_1)
-                .replaceFirst("\r\n", "\r\n" + header.get())
-                .getBytes(StandardCharsets.ISO_8859_1));
+        node(
+                "a",
+                () -> new String(keptAlive(well()), StandardCharsets.ISO_8859_1)
+                        .replaceFirst("\r\n", "\r\n" + header.get())
+                        .getBytes(StandardCharsets.ISO_8859_1));
         StoaClient client = client();
         readWell(client);
         assertEquals(List.of(), logged);

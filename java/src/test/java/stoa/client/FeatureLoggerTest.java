@@ -23,8 +23,7 @@ import stoa.client.micrometer.MicrometerListener;
 class FeatureLoggerTest extends MockFixture {
     private static final String VIEW = "shop/rank@1", LOG = "POST /v1/views/shop/rank@1/log";
     private static final LogEntry ENTRY = LogEntry.of("r").key("customer", null);
-    private static final String SETTING =
-            """
+    private static final String SETTING = """
             {"features": [], "logging": {"sample": %s, "keys": [{"name": "customer", "type": "Int64"}],
              "predictions": [{"name": "score", "type": "Float64"}, {"name": "label", "type": "String"}]}}""";
 
@@ -57,8 +56,9 @@ class FeatureLoggerTest extends MockFixture {
                                 .getMessage()
                                 .contains(message),
                         message));
-        assertThrows(IllegalArgumentException.class, () -> client.logger("shop/other@1")
-                .log(answer, ENTRY));
+        assertThrows(
+                IllegalArgumentException.class,
+                () -> client.logger("shop/other@1").log(answer, ENTRY));
         assertFalse(logger.log(answer, ENTRY));
         assertEquals(new LogCounts(0, 0, 1, Optional.empty()), logger.flush());
         answer.close();

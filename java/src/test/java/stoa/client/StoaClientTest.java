@@ -155,18 +155,17 @@ class StoaClientTest extends MockFixture {
 
     private MockNode node(String zone, String state) throws IOException {
         byte[] well = MockNode.reply(200, MockNode.arrow(0));
-        byte[] reply =
-                switch (state) {
-                    case "well" -> well;
-                    case "silent" -> new byte[0];
-                    case "stalled" -> Arrays.copyOf(well, well.length - 20);
-                    case "busy" -> MockNode.problem(503, "Overloaded", 1001, 0);
-                    case "page" -> MockNode.reply(200, "<html>".getBytes());
-                    case "stranger" -> MockNode.reply(404, "<html>".getBytes());
-                    case "not http" -> "hello\r\n\r\n".getBytes();
-                    case "other rows" -> MockNode.reply(200, MockNode.arrow(0, 0));
-                    default -> throw new IllegalArgumentException(state);
-                };
+        byte[] reply = switch (state) {
+            case "well" -> well;
+            case "silent" -> new byte[0];
+            case "stalled" -> Arrays.copyOf(well, well.length - 20);
+            case "busy" -> MockNode.problem(503, "Overloaded", 1001, 0);
+            case "page" -> MockNode.reply(200, "<html>".getBytes());
+            case "stranger" -> MockNode.reply(404, "<html>".getBytes());
+            case "not http" -> "hello\r\n\r\n".getBytes();
+            case "other rows" -> MockNode.reply(200, MockNode.arrow(0, 0));
+            default -> throw new IllegalArgumentException(state);
+        };
         return node(zone, () -> reply);
     }
 }

@@ -81,9 +81,10 @@ public final class MicrometerListener implements StoaListener {
 
     @Override
     public void onRowsLogged(FeatureLogger logger, long written, long dropped, long skipped) {
-        Map.of("written", written, "dropped", dropped, "skipped", skipped).forEach((outcome, rows) -> registry.counter(
-                        "stoa.client.log.rows", "name", logger.view(), "outcome", outcome)
-                .increment(rows));
+        Map.of("written", written, "dropped", dropped, "skipped", skipped)
+                .forEach((outcome, rows) -> registry.counter(
+                                "stoa.client.log.rows", "name", logger.view(), "outcome", outcome)
+                        .increment(rows));
     }
 
     private void countRows(RowWriter writer, String outcome, int rows) {
