@@ -9,6 +9,8 @@ import pytest
 from cluster import REPOSITORY, Cluster
 
 MODULES = Path(__file__).parent / "node_modules"
+# The package `typescript` is version 5, because openapi-typescript needs its API.
+TSC = "node_modules/typescript-7/bin/tsc"
 # The compiler names each operation whose response has the type `unknown`.
 EVERY_RESPONSE_HAS_A_TYPE = """
 import type { operations } from "./stoa.js";
@@ -41,8 +43,6 @@ def test_the_example_passes_strict_checks_and_reads(tmp_path: Path) -> None:
         (tmp_path / "responses.ts").write_text(EVERY_RESPONSE_HAS_A_TYPE)
         run("node_modules/.bin/openapi-typescript", "openapi.json", "-o", "stoa.ts")
         strict = ["--strict", "--noUncheckedIndexedAccess", "--exactOptionalPropertyTypes", "--skipDefaultLibCheck"]
-        run(
-            "node_modules/.bin/tsc", *strict, "--module", "nodenext", "--target", "es2022", "example.ts", "responses.ts"
-        )
+        run("node", TSC, *strict, "--module", "nodenext", "--target", "es2022", "example.ts", "responses.ts")
         row = cluster.ask("GET", "/v1/views/shop/rank@1/row?product_id=1").json()["rows"][0]
         assert run("node", "example.js") == f"{row['values']['price']} present\n"
