@@ -1,5 +1,6 @@
 """Owns the clusters, storage and broker of one test, and stops them at its end."""
 
+import os
 import platform
 import subprocess
 from contextlib import ExitStack
@@ -60,5 +61,6 @@ class Testbed(ExitStack):
         if not CAN_MOCK_CLOCKS:
             pytest.skip("the mock clock needs x86-64")
         library = self.dir / "clock.so"
-        subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("clock.c")], check=True)
+        compiler = [os.environ.get("STOA_TEST_CC", "cc"), "-std=c23", "-Wall", "-Wextra", "-shared", "-fPIC"]
+        subprocess.run([*compiler, "-o", library, Path(__file__).with_name("clock.c")], check=True)
         return library
