@@ -3,7 +3,7 @@
 #   From a release: docker build --tag REGISTRY/stoa:0.1.0 --build-context packages=target/packages .
 # For both architectures, add --platform linux/amd64,linux/arm64. The packages must then include those of both.
 
-FROM docker.io/library/rust:1.95-bookworm AS rust
+FROM docker.io/library/rust:1.100-bookworm AS rust
 
 # The same Python and C library as the final image, with compilers.
 FROM docker.io/library/python:3.11-bookworm AS build

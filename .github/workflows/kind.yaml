@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 180
     container:
       # The workload runs in the image, so it must be built for the C library of Debian 12.
-      image: docker.io/library/rust:1.95-bookworm
+      image: docker.io/library/rust:1.100-bookworm
       # Buildah creates namespaces and mounts.
       options: --privileged --init
     steps:

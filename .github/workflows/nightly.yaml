@@ -33,7 +33,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     container:
-      image: docker.io/library/rust:1.95-bookworm
+      image: docker.io/library/rust:1.100-bookworm
       # Buildah and the test clusters create namespaces and mounts.
       options: --privileged --init
     env:

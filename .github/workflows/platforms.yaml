@@ -34,7 +34,7 @@ jobs:
         with:
           python-version: "3.11"
       - name: Install Rust
-        run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+        run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       - name: Build the wheel
         run: pip wheel --no-deps --wheel-dir target/wheel ./python
       - uses: actions/upload-artifact@v6

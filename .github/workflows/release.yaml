@@ -22,7 +22,7 @@ jobs:
     timeout-minutes: 180
     container:
       # Debian 12 determines the oldest glibc that the artifacts run on.
-      image: docker.io/library/rust:1.95-bookworm
+      image: docker.io/library/rust:1.100-bookworm
       # Buildah and the test cluster create namespaces and mounts.
       options: --privileged --init
     steps:

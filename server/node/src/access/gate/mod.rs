@@ -16,6 +16,7 @@ mod read_size;
 mod read_sources;
 mod readers;
 mod remote_nodes;
+mod signatures;
 #[cfg(test)]
 mod tests;
 mod tokens;

@@ -74,6 +74,7 @@ impl Issuer {
         struct KeySet {
             keys: Vec<Value>,
         }
+        super::signatures::install_provider();
         let usable = |key: Value| {
             let key: Jwk = serde_json::from_value(key).ok()?;
             let signs = matches!(key.common.public_key_use, None | Some(PublicKeyUse::Signature));
@@ -132,7 +133,7 @@ impl Issuer {
             return Err(BadToken::Malformed);
         }
         let header = jsonwebtoken::decode_header(token).map_err(|_| BadToken::Malformed)?;
-        // The library refuses an algorithm that is not of the key's family.
+        // The provider refuses an algorithm that is not of the key's family.
         let mut rules = Validation::new(header.alg);
         rules.set_required_spec_claims(&["iss"]);
         rules.set_issuer(&[&self.config.issuer]);
