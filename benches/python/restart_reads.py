@@ -52,7 +52,7 @@ def main() -> None:
     print(f"ratio of the bytes: {ratio:.2f}; target {TARGET_RATIO}: {'met' if ratio <= TARGET_RATIO else 'MISSED'}")
 
 
-def load(cluster: Cluster, keys: "np.typing.NDArray[np.int64]") -> None:
+def load(cluster: Cluster, keys: np.typing.NDArray[np.int64]) -> None:
     columns = {name: np.random.default_rng().random(len(keys), "float32") for name in FEATURES}
     pd.DataFrame({"customer_id": keys, "at": pd.Timestamp.now("UTC"), **columns}).to_parquet(cluster.dir / "in.parquet")
     cluster.must("load", "bench/items@1", "in.parquet", timeout=STEP_MAX_S)

@@ -60,7 +60,7 @@ class File:
         """The parts of the path, without `src`, `mod.rs` and `lib.rs`."""
         return [part for part in self.path.with_suffix("").parts if part not in {"src", "mod", "lib"}]
 
-    def may_import(self, path: str, other: "File") -> bool:
+    def may_import(self, path: str, other: File) -> bool:
         """Whether a path in this file can lead to another. Re-exports hide modules, so only its start is compared."""
         first = path.split("::")[0]
         if imported := re.search(rf"\buse (\w+)::[^;]*\b{first}\b", self.text):

@@ -83,7 +83,8 @@ def serve(model: Model, logger: stoa.Logger, household: int, candidates: list[in
 def serve_from_java(
     client: stoa.LocalClient, classpath: str, model: Model, households: list[int], candidates: list[int]
 ) -> NDArray[np.float64]:
-    java = ["java", "--add-opens=java.base/java.nio=ALL-UNNAMED", "-cp", classpath, "stoa.client.LinearScorer"]
+    arrow_options = ["--add-opens=java.base/java.nio=ALL-UNNAMED", "--sun-misc-unsafe-memory-access=allow"]
+    java = ["java", *arrow_options, "-cp", classpath, "stoa.client.LinearScorer"]
     weights = ",".join(map(repr, [model.intercept, *model.weights.tolist()]))
     arguments = [f"http://{urlsplit(client.console).netloc}", model.view.name, ",".join(KEYS), "java", weights]
     requests = "".join(f"java-{one} {one} {','.join(map(str, candidates))}\n" for one in households)

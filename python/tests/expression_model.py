@@ -20,7 +20,7 @@ def strict(function):
     def apply(*values):
         try:
             return None if None in values else function(*values)
-        except (ArithmeticError, ValueError):
+        except ArithmeticError, ValueError:
             return None
 
     return apply
@@ -68,7 +68,7 @@ def _rules():
     yield "float", "round({})", ["float"], strict(lambda a: Decimal(a).to_integral_value(ROUND_HALF_UP))
     yield "float", "power({}, {})", ["float", "int"], strict(math.pow)
     yield "float", "{} % {}", ["float", "float"], strict(math.fmod)
-    yield "float", "dot({}, {})", ["vector"] * 2, strict(lambda a, b: sum(map(operator.mul, a, b)))
+    yield "float", "dot({}, {})", ["vector"] * 2, strict(lambda a, b: sum(map(operator.mul, a, b, strict=False)))
     yield "float", "seconds_between({}, {})", ["time"] * 2, strict(lambda a, b: (b - a).total_seconds())
     yield "float", "days_between({}, {})", ["time"] * 2, strict(lambda a, b: (b - a) / timedelta(days=1))
     yield "int", "{} % {}", ["int", "int"], strict(lambda a, b: abs(a) % abs(b) * (-1 if a < 0 else 1))

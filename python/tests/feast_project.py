@@ -3,7 +3,7 @@
 import shutil
 import subprocess
 import sys
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -16,7 +16,7 @@ from google.protobuf.json_format import MessageToJson
 
 import stoa
 
-NOW = datetime.now(timezone.utc).replace(microsecond=0)
+NOW = datetime.now(UTC).replace(microsecond=0)
 HOUR = timedelta(hours=1)
 SHOP = Entity(name="shop", join_keys=["shop_id"], value_type=ValueType.INT64)
 

@@ -2,7 +2,7 @@
 
 import itertools
 import json
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
@@ -21,7 +21,7 @@ _numbers = itertools.count()
 
 
 def ago(**duration):
-    return datetime.now(timezone.utc) - timedelta(**duration)
+    return datetime.now(UTC) - timedelta(**duration)
 
 
 class Shop:

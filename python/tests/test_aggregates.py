@@ -3,7 +3,7 @@
 import re
 import shutil
 from dataclasses import replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pyarrow as pa
@@ -19,7 +19,7 @@ from stoa.offline._tables.storage import Storage
 from stoa.offline._tables.table import Table
 from support import command
 
-NOW = datetime.now(timezone.utc)
+NOW = datetime.now(UTC)
 FIELDS = {"amount": "Float64", "item": "String"}
 COUNT = Aggregate("events", "count", window="7d")
 SUM = Aggregate("spend", "sum", of="amount", window="30d")
@@ -181,7 +181,7 @@ def test_erasure_restore_and_a_load_after_a_split(here):
         assert stoa.local().group(definition).write(rows, name="first").loaded_before
 
         client.forget("person", {"id": [1]})
-        group.write([*events(1), {**events(0)[0], "at": datetime.now(timezone.utc)}])
+        group.write([*events(1), {**events(0)[0], "at": datetime.now(UTC)}])
         assert (read(view), read(view, key=2)) == (1, 3)
         assert not view.compare().differences
 

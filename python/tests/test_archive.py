@@ -8,7 +8,7 @@ import tarfile
 import threading
 import time
 from collections import Counter
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -26,7 +26,7 @@ from stoa.offline._tables.storage import Storage
 from stoa.offline._tables.table import CommitConflict, Table
 from support import eventually
 
-AT = datetime(2024, 1, 31, tzinfo=timezone.utc)
+AT = datetime(2024, 1, 31, tzinfo=UTC)
 # Nodes retain 8 MiB for consumers, and compact the rest at once.
 SMALL_LOG = "log: {segment_mib: 1, live_mib_max: 64, replay_mib_max: 1}\n"
 

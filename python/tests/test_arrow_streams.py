@@ -1,7 +1,7 @@
 """Arrow readers as input, and the Arrow streams that executors exchange."""
 
 import json
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
 
@@ -14,7 +14,7 @@ import stoa
 from stoa._spark import shuffle
 from stoa._spark.columns import Columns
 
-NOW = datetime.now(timezone.utc)
+NOW = datetime.now(UTC)
 
 
 @pytest.fixture(autouse=True)

@@ -4,7 +4,7 @@ import json
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from threading import Barrier, get_ident
 
@@ -20,7 +20,7 @@ from stoa.offline._tables.table import Table
 from support import command, variables
 from test_writes import COLUMNS
 
-NOON = datetime(2024, 3, 2, 12, tzinfo=timezone.utc)
+NOON = datetime(2024, 3, 2, 12, tzinfo=UTC)
 
 
 @pytest.fixture
@@ -175,7 +175,7 @@ def test_backfill_and_refill_need_the_permission_to_write(client, group):
 @pytest.mark.full
 def test_event_times_are_required_and_cannot_be_in_the_future(define, group):
     untimed, _ = define({"x": "Int8"}, history=True)
-    rows, tomorrow = {"id": [1], "x": [1]}, datetime.now(timezone.utc) + timedelta(days=1)
+    rows, tomorrow = {"id": [1], "x": [1]}, datetime.now(UTC) + timedelta(days=1)
     with pytest.raises(stoa.InvalidInput, match="pass at="):
         untimed.history.backfill(rows)
     with pytest.raises(stoa.InvalidInput, match="in the past"):

@@ -7,7 +7,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 
 import numpy as np
 import pandas as pd
@@ -120,7 +120,7 @@ def test_retried_rows_and_deletes_keep_their_times(define):
 
 def test_buffered_events_go_to_the_new_generation(define):
     group, view = define({"n": "Int64"}, event_time="at", aggregates=[stoa.Aggregate("x", "sum", of="n", window="1d")])
-    event = {"id": 1, "at": datetime.now(timezone.utc)}
+    event = {"id": 1, "at": datetime.now(UTC)}
     with group.buffered_writer(linger=60) as writer:
         writer.write_row(event | {"id": 2, "n": 0})
         writer.write_row(event | {"n": 1})
@@ -130,7 +130,7 @@ def test_buffered_events_go_to_the_new_generation(define):
 
 
 def test_an_event_that_may_be_a_duplicate_fails_alone(define):
-    aggregates, now = [stoa.Aggregate("x", "count", window="1d")], datetime.now(timezone.utc)
+    aggregates, now = [stoa.Aggregate("x", "count", window="1d")], datetime.now(UTC)
     group, view = define({"n": "Int64"}, event_time="at", aggregates=aggregates, event_id=stoa.EventId("n", limit=2))
     events = [{"id": 1, "at": now - timedelta(minutes=n), "n": n} for n in range(4)]
     group.write(events[1:], name="first")

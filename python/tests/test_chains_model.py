@@ -7,7 +7,7 @@ import itertools
 import random
 import time
 from collections import Counter
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pyarrow as pa
 import pytest
@@ -114,7 +114,7 @@ def model(events, customer, product, now, is_visible):
 
 
 def write_hour(rng, groups, at):
-    when = datetime.fromtimestamp(at // 10**6, timezone.utc)
+    when = datetime.fromtimestamp(at // 10**6, UTC)
     for name, key_names in GROUPS.items():
         keys = [key for key in itertools.product(*map(KEYS.get, key_names)) if rng.random() < 0.7]
         if keys and name not in AGGREGATES and rng.random() < 0.3:

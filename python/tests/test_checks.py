@@ -3,7 +3,7 @@
 import json
 import subprocess
 from dataclasses import replace
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from uuid import uuid4
 
@@ -236,7 +236,7 @@ def test_a_skipped_change_keeps_its_key_and_a_removal_is_not_checked(shop):
 
 @full
 def test_backfills_are_checked_but_refills_are_not(shop, source):
-    group, at = shop(RANGE, BRAND, history=True), datetime.now(timezone.utc)
+    group, at = shop(RANGE, BRAND, history=True), datetime.now(UTC)
     refused(group.history.backfill, source(rows(10, 1)), "price_range", at=at)
     refused(group.history.backfill, source(rows(20, 0, 3)), "has_brand", at=at, on_bad="skip")
     report = group.history.backfill(source(rows(10, 1, 1)), at=at, on_bad="skip")

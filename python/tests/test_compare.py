@@ -4,7 +4,7 @@ import json
 import subprocess
 import threading
 import time
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from itertools import count
 
 import pyarrow.compute as pc
@@ -19,7 +19,7 @@ from support import command
 
 
 def ago(**duration):
-    return datetime.now(timezone.utc) - timedelta(**duration)
+    return datetime.now(UTC) - timedelta(**duration)
 
 
 @pytest.mark.full

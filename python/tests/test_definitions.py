@@ -4,7 +4,7 @@ import os
 import subprocess
 import sys
 from dataclasses import replace
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -115,7 +115,7 @@ def test_a_source_is_planned_applied_and_dropped_like_other_definitions(client: 
         format="json",
         group=group,
         fields={"id": "$key", "price": "price.amount"},
-        start=datetime(2026, 3, 1, tzinfo=timezone.utc),
+        start=datetime(2026, 3, 1, tzinfo=UTC),
         deletes={"field": "gone", "equals": True},
     )
     same = """{kind: source, project: p, name: offers, topic: shop.offers, format: json, group: p/offers@1,

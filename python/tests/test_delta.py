@@ -9,7 +9,7 @@ import subprocess
 import sys
 import tarfile
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pyarrow as pa
@@ -26,7 +26,7 @@ from stoa.offline._writes.offline_table import holding
 from support import eventually, variables
 
 ROOT = Path(__file__).parents[2]
-NOW = datetime.now(timezone.utc)
+NOW = datetime.now(UTC)
 FEED = {"delta.enableChangeDataFeed": "true"}
 X = {"x": "Int64"}
 full = pytest.mark.full
@@ -57,7 +57,7 @@ def labels(path):
 
 
 def trained(view, *keys, at=None):
-    frame = {"id": list(keys), "at": [at or datetime.now(timezone.utc)] * len(keys)}
+    frame = {"id": list(keys), "at": [at or datetime.now(UTC)] * len(keys)}
     return view.training_set(frame, time="at").to_arrow()["x"].to_pylist()
 
 
@@ -374,14 +374,14 @@ def test_a_removal_counts_from_its_commit(define, features, online):
     table = put(id=[1, 2, 3], x=[1, 2, 3], at=ago(2, 2, 2))
     group.write("t", changes=True)
     table.delete("id > 1")
-    deleted = datetime.now(timezone.utc)
+    deleted = datetime.now(UTC)
     group.write("t", changes=True)
     assert (trained(view, 1, 2, at=NOW), trained(view, 1, 2, at=deleted)) == ([1, 2], [1, None])
     put(id=[1, 2], x=[0, 20], at=ago(3, 1))
     for _ in range(2):
         with pytest.raises(InvalidInput, match=r"key 2 was removed.*Give such rows a current event time"):
             group.write("t", changes=True)
-    put(id=[2], x=[21], at=[datetime.now(timezone.utc)])
+    put(id=[2], x=[21], at=[datetime.now(UTC)])
     group.write("t", changes=True)
     assert trained(view, 1, 2, 3) == [1, 21, None]
     put(id=[3], x=[30], at=ago(1))
@@ -396,10 +396,10 @@ def test_a_removal_does_not_take_the_time_of_a_later_commit(define, feed):
     table = put(feed=feed, id=[1, 2, 3], x=[1, 2, 3], at=ago(2, 2, 2))
     group.write("t")
     table.update(new_values={"x": 30}, predicate="id = 3")
-    updated = datetime.now(timezone.utc)
+    updated = datetime.now(UTC)
     assert stored(group)[3] == 3
     table.delete("id > 1")
-    deleted = datetime.now(timezone.utc)
+    deleted = datetime.now(UTC)
     group.write([{"id": 2, "x": 20, "at": deleted}])
     put(feed=feed, id=[4], x=[4], at=ago(1)).optimize.compact()
     group.write("t", changes=True)

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 import sysconfig
+import tomllib
 import venv
 import zipfile
 from contextlib import closing
@@ -16,7 +17,6 @@ from importlib import metadata
 from pathlib import Path
 
 import pytest
-import tomllib
 
 import stoa
 from dev_terminal import dev_terminal, running_processes

@@ -4,7 +4,7 @@ import json
 import re
 import subprocess
 from dataclasses import replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 
 import duckdb
@@ -204,7 +204,7 @@ def test_lost_and_expired_rows_are_drift_but_growth_and_few_labels_are_not(clien
     group, view = define({"x": "Int64"}, event_time="at", ttl="1d")
 
     def rows(ids, hours):
-        at = datetime.now(timezone.utc) - timedelta(hours=hours)
+        at = datetime.now(UTC) - timedelta(hours=hours)
         return pa.table({"id": ids, "at": [at] * len(ids), "x": [n % 5 for n in ids]})
 
     write(client, group, rows(range(1_200), 2))

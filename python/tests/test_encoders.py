@@ -5,7 +5,7 @@ import re
 import subprocess
 import warnings
 from dataclasses import replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
 
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.filterwarnings(
 )
 
 ROOT = Path(__file__).parents[2]
-AT = datetime(2025, 1, 1, tzinfo=timezone.utc)
+AT = datetime(2025, 1, 1, tzinfo=UTC)
 # The last keys are not fitted on, and have larger and unknown values. The very last has no row.
 TRAINED, KEYS = 240, 301
 BUDGET = 7.5

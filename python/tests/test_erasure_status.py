@@ -5,7 +5,7 @@ import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import urlopen
@@ -141,7 +141,7 @@ def test_a_request_finishes_in_offline_groups_members_and_mirrors_although_a_mem
     command(member, "federation", "join", "member", "--yes", "--home", home.seeds[0], "--home-certs", home.certs)
     home.apply(stoa.Project("p", cluster="home", mirrors=["member"]), stoa.Project("q", cluster="member"))
     entity = Entity("e", keys={"i": "Int16", "d": "Date", "t": "Timestamp", "b": "Binary", "f": "Bool"})
-    key = {"d": [date(2020, 1, 2)], "t": [datetime(2020, 1, 2, tzinfo=timezone.utc)], "b": [b"\0\xff"], "f": [True]}
+    key = {"d": [date(2020, 1, 2)], "t": [datetime(2020, 1, 2, tzinfo=UTC)], "b": [b"\0\xff"], "f": [True]}
     options = {"mirrored": {}, "offline": {"online": False}, "theirs": {"project": "q"}}
     groups = [define(home, name, entity, history=True, **more) for name, more in options.items()]
     for group in groups:

@@ -6,7 +6,7 @@ import math
 import uuid
 import warnings
 from collections.abc import Iterator
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -27,7 +27,7 @@ from feast_stoa import _engine
 from feast_stoa._columns import Column
 from support import eventually
 
-NOW = datetime.now(timezone.utc).replace(microsecond=0)
+NOW = datetime.now(UTC).replace(microsecond=0)
 HOUR = timedelta(hours=1)
 ENGINE = "feast_stoa.StoaComputeEngine"
 USER = Entity(name="user", join_keys=["id"], value_type=ValueType.INT64)

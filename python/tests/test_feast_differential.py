@@ -13,7 +13,7 @@ import time
 import uuid
 from collections import Counter
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +28,7 @@ import stoa
 
 SEEDS = range(*map(int, os.environ.get("FEAST_SEEDS", "3").split(":")))
 STEPS = 30
-START = datetime.now(timezone.utc).replace(microsecond=0) - timedelta(days=1)
+START = datetime.now(UTC).replace(microsecond=0) - timedelta(days=1)
 SECOND = timedelta(seconds=1)
 TIME = pa.timestamp("us", "UTC")
 OVERSIZED = "é" * 40_000
@@ -48,7 +48,7 @@ TYPES = {
     t.Float64: ([pa.float64()], [0.0, 0.1, 1e300, float("nan")]),
     t.String: ([pa.string(), pa.large_string()], ["", "ä", "x" * 200, "y" * 65_536, OVERSIZED]),
     t.Bytes: ([pa.binary()], [b"\0", b"\xff" * 130]),
-    t.UnixTimestamp: ([TIME], [START, datetime(1960, 1, 1, 0, 0, 0, 500, timezone.utc)]),
+    t.UnixTimestamp: ([TIME], [START, datetime(1960, 1, 1, 0, 0, 0, 500, UTC)]),
     t.Array(t.Int64): ([pa.list_(pa.int64())], [[], [-1, 2**40]]),
     t.Array(t.Float32): ([pa.list_(pa.float32())], [[], [0.1] * 40]),
     t.Array(t.String): ([pa.list_(pa.string())], [[], ["", "ä"]]),

@@ -3,7 +3,7 @@
 import pickle
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -68,7 +68,7 @@ def test_rows_training_sets_and_erasure_span_clusters(home: stoa.Client) -> None
     there.remove_consumer("c")
     eventually(lambda: view.get([1, 2], partial=True).to_arrow()["age"].to_pylist() == [31, 32])
 
-    view.training_set({"id": [2], "at": [datetime.now(timezone.utc)]}, time="at", name="march")
+    view.training_set({"id": [2], "at": [datetime.now(UTC)]}, time="at", name="march")
     assert home.training_set("march").to_arrow().select(["n", "age"]).to_pylist() == [{"n": 12, "age": 32}]
     assert "training set shop/march" in command(home, "lineage", "crm/g@1")
     assert not view.compare().differences

@@ -2,7 +2,7 @@
 
 import json
 import subprocess
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pyarrow as pa
@@ -68,7 +68,7 @@ def test_a_rejected_batch_has_the_same_code_for_a_file_and_a_frame(group):
     codes = []
     for rows in ("rows.csv", {"id": [1], "x": [1]}):
         with pytest.raises(stoa.InvalidInput, match="was not acknowledged") as raised:
-            group.write(rows, at=datetime.now(timezone.utc) + timedelta(days=1))
+            group.write(rows, at=datetime.now(UTC) + timedelta(days=1))
         codes.append(raised.value.code)
     assert codes[0] == codes[1] is not None
 

@@ -6,7 +6,7 @@ import os
 import shutil
 import subprocess
 from contextlib import closing
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -62,7 +62,7 @@ def define(client, name, entity, **more):
 
 
 def ago(**units):
-    return datetime.now(timezone.utc) - timedelta(**units)
+    return datetime.now(UTC) - timedelta(**units)
 
 
 def write(group, at, x="v", **keys):

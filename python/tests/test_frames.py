@@ -1,7 +1,7 @@
 """Frames of every supported kind are written correctly, or rejected with the cause."""
 
 import asyncio
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -15,7 +15,7 @@ import stoa
 from support import Define
 
 Pair = tuple[stoa.Group, stoa.View]
-NOON = datetime(2024, 3, 2, 12, tzinfo=timezone.utc)
+NOON = datetime(2024, 3, 2, 12, tzinfo=UTC)
 BERLIN = pd.Timestamp("2024-03-02 13:00", tz="Europe/Berlin")
 
 

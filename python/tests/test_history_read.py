@@ -7,7 +7,7 @@ import re
 import subprocess
 from contextlib import closing
 from dataclasses import replace
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 
 import numpy as np
@@ -34,7 +34,7 @@ from test_history_switches import END, KEYS, WITH_LOADS, random_table, switch
 
 
 def day(number):
-    return datetime(2024, 3, number, tzinfo=timezone.utc)
+    return datetime(2024, 3, number, tzinfo=UTC)
 
 
 def column(group, name, *period, **options):

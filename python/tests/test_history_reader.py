@@ -3,7 +3,7 @@
 import re
 import threading
 from contextlib import contextmanager
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -85,7 +85,7 @@ def cluster(shared):
 
 
 def at(hour):
-    return datetime(2024, 3, 2, hour, tzinfo=timezone.utc)
+    return datetime(2024, 3, 2, hour, tzinfo=UTC)
 
 
 def write(group, frame):

@@ -5,7 +5,7 @@ import json
 import re
 import shutil
 from dataclasses import replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pyarrow as pa
 import pytest
@@ -21,7 +21,7 @@ from test_history_switches import END, check, random_table, switch
 from test_writes import COLUMNS
 from training_support import Joiner, pins_of, times, view_of
 
-NOW = datetime.now(timezone.utc)
+NOW = datetime.now(UTC)
 X = Feature("x", "Int64")
 _numbers = itertools.count()
 

@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 import uuid
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Any
 
@@ -18,7 +18,7 @@ from support import Define, command
 
 UUIDS = [uuid.UUID(int=5), uuid.UUID(int=2**127 + 1)]
 DAYS = [date(2024, 3, 2), date(2024, 3, 14)]
-TIMES = [datetime(2024, 3, 2, 12, 0, 0, 500001, timezone.utc), datetime(2023, 11, 26, 15, 6, 40, tzinfo=timezone.utc)]
+TIMES = [datetime(2024, 3, 2, 12, 0, 0, 500001, UTC), datetime(2023, 11, 26, 15, 6, 40, tzinfo=UTC)]
 
 INTEGERS: list[Any] = [
     [7, 100],
@@ -91,7 +91,7 @@ def test_what_write_accepts_as_a_key_get_and_delete_accept(define: Define, kind:
     group, view = define({"n": "Int64"}, {"id": kind}, event_time="ts")
     expected = {id(column): keys for keys, columns in SAME[kind] for column in columns}
     for n, column in zip(itertools.count(0, 2), COLUMNS.values()):
-        frame = {"id": column, "ts": [datetime.now(timezone.utc)] * 2, "n": [n, n + 1]}
+        frame = {"id": column, "ts": [datetime.now(UTC)] * 2, "n": [n, n + 1]}
         try:
             group.write(frame)
         except stoa.InvalidInput:

@@ -2,7 +2,7 @@
 
 import bz2
 import gzip
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import numpy as np
@@ -21,7 +21,7 @@ from stoa.offline._training.duckdb_job import join_labels
 from stoa.offline._training.labels import open_labels
 from training_support import pins_of, view_of
 
-NOON = datetime(2024, 3, 10, 12, tzinfo=timezone.utc)
+NOON = datetime(2024, 3, 10, 12, tzinfo=UTC)
 BIG = 2**62 + 1
 
 
@@ -231,7 +231,7 @@ def test_strings_and_numbers_in_parquet_are_parsed_as_in_a_load():
     with pytest.raises(stoa.InvalidInput, match='unit={"t": "s"}'):
         read(path, map={"user": "id"})
     first = read(path, view, map={"user": "id"}, decimal="comma", unit={"t": "s"}).to_pylist()[0]
-    assert first == {"id": 1, "t": datetime.fromtimestamp(5, timezone.utc), "Basket": 1234, "plain": "1"}
+    assert first == {"id": 1, "t": datetime.fromtimestamp(5, UTC), "Basket": 1234, "plain": "1"}
 
 
 def test_an_export_has_the_types_of_to_pandas(here, monkeypatch):

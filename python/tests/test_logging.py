@@ -6,7 +6,7 @@ import re
 import time
 import warnings
 from dataclasses import replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from uuid import UUID
 
@@ -30,8 +30,8 @@ def shop(new_shop):
 
 def test_the_log_has_the_shown_rows_with_their_keys_inputs_values_statuses_and_predictions(shop):
     shop = shop(predictions={"score": "Float64", "label": "String"}, entities=["log_buyer"])
-    now, started = datetime(2027, 1, 2, tzinfo=timezone.utc), datetime.now(timezone.utc)
-    answer, ended = shop.get([1, 2, 3, None], now=now), datetime.now(timezone.utc)
+    now, started = datetime(2027, 1, 2, tzinfo=UTC), datetime.now(UTC)
+    answer, ended = shop.get([1, 2, 3, None], now=now), datetime.now(UTC)
     time.sleep(0.05)
     with shop.view.logger() as logger:
         predictions = {"score": np.array([0.5, 0.25, 0.125, 1], np.float32), "label": "all"}

@@ -7,7 +7,7 @@ import struct
 import subprocess
 import sys
 import warnings
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
 
@@ -20,7 +20,7 @@ from java_support import url_of
 
 ROOT = Path(__file__).parents[2]
 VIEW = "clients/all@1"
-MOMENT = datetime(2026, 3, 1, 17, 5, 0, 7, timezone.utc)
+MOMENT = datetime(2026, 3, 1, 17, 5, 0, 7, UTC)
 # The type, and the values of two rows.
 TYPES = {
     "flag": ("Bool", True, False),
@@ -97,7 +97,7 @@ def logged(client, sender):
         own, request = row.pop("request_id").split("/")
         if own == sender:
             assert row.pop("log_now") == row.pop("asked")
-            assert abs(datetime.now(timezone.utc) - row.pop("log_time")) < timedelta(minutes=30)
+            assert abs(datetime.now(UTC) - row.pop("log_time")) < timedelta(minutes=30)
             rows[request, row.pop("log_position")] = {name: exact(value) for name, value in row.items()}
     return rows
 

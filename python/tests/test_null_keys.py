@@ -2,7 +2,7 @@
 
 import asyncio
 import csv
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Any
 
@@ -22,7 +22,7 @@ KEYS = {
     "String": "None",
     "Binary": b"x",
     "Date": date(1970, 1, 1),
-    "Timestamp": datetime(1970, 1, 1, tzinfo=timezone.utc),
+    "Timestamp": datetime(1970, 1, 1, tzinfo=UTC),
 }
 NULLS: list[Any] = [None, float("nan"), np.float32("nan"), Decimal("NaN"), pd.NA, pd.NaT, np.datetime64("NaT", "ns")]
 NULLS += [np.ma.masked, pa.scalar(None), pa.scalar(None, pa.int64()), pa.scalar(None, pa.bool_())]

@@ -5,7 +5,7 @@ import math
 import random
 import sys
 import unicodedata
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 
 import duckdb
@@ -21,7 +21,7 @@ from stoa._arrow import record_batch, type_of
 from stoa.offline._training.on_demand import _encode
 from support import command
 
-AT = datetime(2025, 1, 1, tzinfo=timezone.utc)
+AT = datetime(2025, 1, 1, tzinfo=UTC)
 PARTS = ["year", "quarter", "month", "week", "day", "dayofyear", "dayofweek", "isodow", "hour", "minute", "second"]
 ZONES = ["Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "Asia/Kathmandu", "Pacific/Apia", "UTC"]
 ITEMS = {
@@ -162,7 +162,7 @@ def view_over(client, group, features, inputs, expressions):
 
 
 def test_keys_and_arrays_in_reads_and_training_sets(client, define, joiner, monkeypatch):
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     keys = {"n": "Int16", "s": "String", "b": "Bool", "d": "Date", "t": "Timestamp"}
     recent = stoa.Aggregate("recent", "last", of="seen", limit=3, window="7d")
     group, _ = define({"seen": "String"}, keys, event_time="at", history=True, aggregates=[recent])

@@ -3,7 +3,7 @@
 import math
 import random
 import sys
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 
 import pyarrow as pa
@@ -14,7 +14,7 @@ from expression_model import RULES, generate
 from spark_support import from_spark, to_spark
 from stoa._arrow import type_of
 
-TIMES = [datetime(1969, 12, 31, 23, 59, 59, 7, timezone.utc), datetime(2024, 2, 29, tzinfo=timezone.utc)]
+TIMES = [datetime(1969, 12, 31, 23, 59, 59, 7, UTC), datetime(2024, 2, 29, tzinfo=UTC)]
 # For each type: its kind in the model, and its values.
 TYPES = {
     "Bool": ("bool", [True, False]),
@@ -58,7 +58,7 @@ def expected_row(label, events, features):
     for key, columns in GROUPS.items():
         earlier = [event for event in events[key] if event[key] == label[key] and event["at"] <= label["at"]]
         row |= {name: earlier[-1][name] if earlier else None for name in columns}
-    row |= {name: datetime.combine(value, time(), timezone.utc) for name, value in row.items() if type(value) is date}
+    row |= {name: datetime.combine(value, time(), UTC) for name, value in row.items() if type(value) is date}
     for name, (_, compute) in features.items():
         row[name] = compute(row)
     return row
@@ -82,7 +82,7 @@ def test_reads_training_sets_and_the_model_agree(client, define, joiner, monkeyp
     client.apply(definition)
     view, events, labels, online = client.view(definition), {"a": [], "b": []}, [], []
     for number in range(ROUNDS):
-        at = datetime(2025, 1, 1, tzinfo=timezone.utc) + timedelta(hours=31 * number)
+        at = datetime(2025, 1, 1, tzinfo=UTC) + timedelta(hours=31 * number)
         for key, columns in GROUPS.items():
             rows = [random_row(rng, columns) | {key: one, "at": at} for one in rng.sample(range(KEYS), KEYS * 2 // 3)]
             groups[key].write(table_of(rows, columns | {key: "Int64", "at": "Timestamp"}))

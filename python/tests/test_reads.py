@@ -1,7 +1,7 @@
 """Reads with every supported form of keys, and every conversion of their results."""
 
 import re
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from typing import Any
 
@@ -14,7 +14,7 @@ import pytest
 import stoa
 from support import Define, command, frozen
 
-NOON = datetime(2024, 3, 2, 12, 0, 0, 7, timezone.utc)
+NOON = datetime(2024, 3, 2, 12, 0, 0, 7, UTC)
 VALUES = {
     "Bool": (True, False),
     "Int8": (-128, 127),
@@ -143,7 +143,7 @@ def test_a_matrix_loses_nothing_unless_told_to(define: Define) -> None:
 
 def test_status_and_times_stand_beside_the_values(define: Define) -> None:
     group, view = define({"x": "String"}, event_time="ts", ttl=timedelta(days=1), on_expired="serve_last")
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     group.write({"id": [1, 2, 3], "ts": [now, now, NOON], "x": ["<b>", None, "old"]})
     answer = view.get([1, 2, 3, 4], max_age=0)
     details = answer.to_dict(details=True)

@@ -3,7 +3,7 @@
 import math
 import random
 import time
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 
 import pytest
@@ -13,7 +13,7 @@ from offline_support import DAY_US, append, create_table, definition_of
 
 FEATURES = {"a": "Int32", "b": "String", "c": "Float64"}
 KEYS = range(150)
-NOON = datetime(2024, 3, 2, 12, tzinfo=timezone.utc)
+NOON = datetime(2024, 3, 2, 12, tzinfo=UTC)
 
 
 def random_writes(rng, count):
@@ -120,7 +120,7 @@ def test_backfilled_rows_reach_the_store_once_and_are_archived_again(define):
 
     assert group.history.refill().rows_written == 1
     assert view.get([1, 2]).to_dict() == {"a": [10, 3]}
-    labels = {"id": [1, 2], "now": [datetime.now(timezone.utc)] * 2}
+    labels = {"id": [1, 2], "now": [datetime.now(UTC)] * 2}
     assert view.training_set(labels, time="now").to_arrow()["a"].to_pylist() == [10, 3]
     again = group.history.refill()
     assert (again.history_rows, again.rows_written) == (5, 0) and "up to date" in repr(again)

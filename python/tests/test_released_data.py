@@ -4,7 +4,7 @@ import subprocess
 import tarfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -27,7 +27,7 @@ LATE = {1: "archived", 2: "pending"}
 
 
 def time_of(day: int) -> datetime:
-    return datetime(2024, 1, 1, tzinfo=timezone.utc) + timedelta(days=day)
+    return datetime(2024, 1, 1, tzinfo=UTC) + timedelta(days=day)
 
 
 def profile(buyer: int, day: int, late: dict[int, str]) -> dict[str, Any]:

@@ -3,7 +3,7 @@
 import tarfile
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +14,7 @@ import stoa
 from support import command
 
 FIXTURE = Path(__file__).resolve().parents[2] / "tests/fixtures/ff41a94d.tar.zst"
-START = datetime(2027, 1, 1, tzinfo=timezone.utc)
+START = datetime(2027, 1, 1, tzinfo=UTC)
 # The first orders leave the 365-day window of `spend` after this time. Training sets are not affected.
 WINDOW_END = START + timedelta(days=364)
 ITEMS, BUYERS, BRANDS, ORDERS = 200, 100, 7, 3000
@@ -59,7 +59,7 @@ def check_online(client: stoa.Client, prices: list[Any]) -> None:
     found = client.view("fourth/rank@1").get(keys, max_age=0, timeout=60).to_dict()
     assert list(found) == ["price", "spend"]
     assert found["price"] == [prices[item] for item, _ in pairs]
-    if datetime.now(timezone.utc) < WINDOW_END:
+    if datetime.now(UTC) < WINDOW_END:
         assert found["spend"] == [None if prices[item] is None else spend(item, buyer) for item, buyer in pairs]
     assert not client.group("fourth/surveys@1").online
     assert [(one.name, one.rows) for one in client.training_sets()] == [("fourth/first", ITEMS)]

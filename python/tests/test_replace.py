@@ -3,7 +3,7 @@
 import json
 import pickle
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -12,7 +12,7 @@ import stoa
 from stoa import _program
 from stoa._load_job import LoadJob
 
-NOW = datetime.now(timezone.utc)
+NOW = datetime.now(UTC)
 EARLIER = NOW - timedelta(hours=2)
 
 

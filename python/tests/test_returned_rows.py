@@ -1,7 +1,7 @@
 """An old event recreates a deleted row after the late horizon. Everything that reads history agrees with serving."""
 
 import json
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pyarrow as pa
 import pytest
@@ -11,11 +11,11 @@ from stoa.offline._tables.pins import Pin
 from stoa.offline._training import named
 from support import command, eventually
 
-OLD = datetime.now(timezone.utc) - timedelta(hours=1)
+OLD = datetime.now(UTC) - timedelta(hours=1)
 
 
 def now():
-    return datetime.now(timezone.utc)
+    return datetime.now(UTC)
 
 
 def served(view):

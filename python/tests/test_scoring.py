@@ -3,7 +3,7 @@
 import re
 import sys
 from dataclasses import replace
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -206,7 +206,7 @@ def test_spark_gives_the_same_rows(cluster, shop, spark, monkeypatch):
 
 
 def test_keys_and_inputs_of_all_types_are_those_of_a_read(cluster):
-    moment = datetime(2024, 3, 1, 2, 3, 4, 5, timezone.utc)
+    moment = datetime(2024, 3, 1, 2, 3, 4, 5, UTC)
     keys = {"String": "it's", "Date": moment.date(), "Timestamp": moment, "Binary": b"\xff", "Int8": -3, "Bool": True}
     inputs = {"Date": "2024-03-01", "Timestamp": moment, "Float32": "0.1", "Int16": 2.0, "String": "a", "Bool": None}
     inputs |= {"Array<String>": '["a"]', "Array<Int64>": [], "FixedArray<Float32, 2>": [1, 2]}

@@ -2,7 +2,7 @@
 
 import json
 import time
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
 
@@ -40,9 +40,9 @@ def test_types_and_names_are_converted_as_for_other_frames(define, frame):
         "raw": ("Binary", "X'00ff'", b"\0\xff"),
         "price": ("Decimal128(2)", "19.99", Decimal("19.99")),
         "day": ("Date", "'2024-03-02'", date(2024, 3, 2)),
-        "seen": ("Timestamp", "timestamp_micros(id)", datetime(1970, 1, 1, 0, 0, 0, 1, timezone.utc)),
-        "epoch": ("Timestamp", "id", datetime(1970, 1, 1, 0, 0, 1, tzinfo=timezone.utc)),
-        "naive": ("Timestamp", "TIMESTAMP_NTZ'2024-03-10 02:30:00'", datetime(2024, 3, 10, 2, 30, tzinfo=timezone.utc)),
+        "seen": ("Timestamp", "timestamp_micros(id)", datetime(1970, 1, 1, 0, 0, 0, 1, UTC)),
+        "epoch": ("Timestamp", "id", datetime(1970, 1, 1, 0, 0, 1, tzinfo=UTC)),
+        "naive": ("Timestamp", "TIMESTAMP_NTZ'2024-03-10 02:30:00'", datetime(2024, 3, 10, 2, 30, tzinfo=UTC)),
         "tags": ("Array<String>", "array('a', 'b')", ["a", "b"]),
         "vector": ("FixedArray<Float32,2>", "IF(id = 0, NULL, array(0.5D, id))", [0.5, 1]),
         "document": ("Json", "map('a', named_struct('b', id))", '{"a": {"b": 1}}'),
@@ -159,7 +159,7 @@ def test_a_backfill_commits_one_attempt_of_each_task(define, frame, monkeypatch)
 
 def test_an_offline_only_group_is_written_and_replaced(define, frame):
     def newest():
-        labels = pa.table({"id": [0, 1, 2], "t": [datetime.now(timezone.utc)] * 3})
+        labels = pa.table({"id": [0, 1, 2], "t": [datetime.now(UTC)] * 3})
         return view.training_set(labels, "t").to_arrow()["x"].to_pylist()
 
     group, view = define({"x": "Int64"}, history=True, online=False)

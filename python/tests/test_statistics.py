@@ -3,7 +3,7 @@
 import itertools
 import json
 import subprocess
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 
 import duckdb
@@ -18,7 +18,7 @@ from stoa.offline._training import statistics as statistics_module
 from support import command, eventually
 
 PERCENTILES = [1, 5, 25, 50, 75, 95, 99]
-MARCH = datetime(2024, 3, 1, tzinfo=timezone.utc)
+MARCH = datetime(2024, 3, 1, tzinfo=UTC)
 TYPES = {
     "amount": "Float64",
     "ratio": "Float32",
@@ -155,7 +155,7 @@ def test_a_large_group_is_sampled_evenly(client, define):
 def test_the_sample_has_defaults_but_no_deleted_or_expired_rows(client, define):
     group, _ = define({"x": "Int64"}, event_time="at", ttl="1d")
     assert statistics(client, group.name)["x"]["live"]["sampled"] == 0
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
     times = [now - timedelta(days=2 if n < 30 else 0, minutes=1) for n in range(100)]
     write(client, group, pa.table({"id": range(100), "at": times, "x": range(100)}))
     group.delete({"id": [99]})

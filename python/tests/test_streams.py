@@ -5,7 +5,7 @@ import os
 import signal
 import threading
 from collections.abc import Iterable
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any
 
 import pyarrow as pa
@@ -21,7 +21,7 @@ ROWS = 20_000
 
 
 def at(hour: int) -> datetime:
-    return datetime(2024, 3, 2, hour, tzinfo=timezone.utc)
+    return datetime(2024, 3, 2, hour, tzinfo=UTC)
 
 
 def ids_of(batches: Iterable[pa.RecordBatch]) -> list[int]:

@@ -1,7 +1,7 @@
 """After a load of a Delta table, the feature group equals it, or the report and data health say how it differs."""
 
 from dataclasses import replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from itertools import count
 
 import pyarrow as pa
@@ -13,7 +13,7 @@ from stoa.errors import BadRows, InvalidInput
 from support import table_problems
 
 full = pytest.mark.full
-NOW = datetime.now(timezone.utc)
+NOW = datetime.now(UTC)
 XY = {"x": "Int64", "y": "Int64"}
 OFFLINE = {"history": True, "online": False}
 DIFFERS = "differs from the input"
@@ -34,7 +34,7 @@ def stored(group, feature="x"):
 
 
 def trained(view, *keys, feature="x"):
-    labels = {"id": list(keys), "at": [datetime.now(timezone.utc)] * len(keys)}
+    labels = {"id": list(keys), "at": [datetime.now(UTC)] * len(keys)}
     return view.training_set(labels, time="at").to_arrow()[feature].to_pylist()
 
 

@@ -4,7 +4,7 @@ report and data health name exactly the columns and the number of rows that diff
 import random
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pyarrow as pa
 import pytest
@@ -22,7 +22,7 @@ MODES = {"replace": {"replace": True, "max_shrink": 1}, "changes": {"changes": T
 
 
 def now():
-    return datetime.now(timezone.utc)
+    return datetime.now(UTC)
 
 
 class Table:
@@ -161,7 +161,11 @@ def sync_nights(client, seed, nights, modes):
                 continue
             notes = [note for note in report.notes if "differs from the input" in note]
             for said in (notes, problems):
-                assert len(said) == len(causes) and all(map(str.__contains__, said, causes)), (said, causes, where)
+                assert len(said) == len(causes) and all(map(str.__contains__, said, causes, strict=True)), (
+                    said,
+                    causes,
+                    where,
+                )
             assert bool(report.warning) == bool(causes), where
 
             def expected(key, mode=mode, lost=lost):

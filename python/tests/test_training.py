@@ -6,7 +6,7 @@ import subprocess
 import time
 import warnings
 from dataclasses import replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pandas as pd
@@ -26,7 +26,7 @@ from training_support import times
 
 
 def day(number):
-    return datetime(2024, 1, number, tzinfo=timezone.utc)
+    return datetime(2024, 1, number, tzinfo=UTC)
 
 
 LABELS = pd.DataFrame({"id": [2, 1, 3, 1], "t": [day(9), day(9), day(9), day(2)], "y": [0.5, None, 1, 0]}, list("abca"))

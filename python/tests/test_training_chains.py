@@ -3,7 +3,7 @@
 import json
 import sys
 from dataclasses import replace
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pyarrow as pa
 import pytest
@@ -16,7 +16,7 @@ from support import command
 
 
 def day(number):
-    return datetime(2024, 1, number, tzinfo=timezone.utc)
+    return datetime(2024, 1, number, tzinfo=UTC)
 
 
 # Product 3 has the default brand, the brand of product 4 does not fit the key, and product 5 is unknown.

@@ -6,7 +6,7 @@ import signal
 import tempfile
 import uuid
 from dataclasses import replace
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 
 import numpy as np
@@ -26,7 +26,7 @@ from stoa.offline._training import training_set
 from stoa.offline._training.duckdb_job import join_labels
 from training_support import pins_of, times, view_of
 
-NOON = datetime(2024, 3, 10, 12, tzinfo=timezone.utc)
+NOON = datetime(2024, 3, 10, 12, tzinfo=UTC)
 NOON_US = int(NOON.timestamp()) * 10**6
 VALUES = {
     "Bool": True,
@@ -38,7 +38,7 @@ VALUES = {
     "Float64": 0.1,
     "Decimal128(2)": Decimal("9" * 36 + ".25"),
     "Date": date(1500, 1, 2),
-    "Timestamp": datetime(1500, 1, 2, 3, 4, 5, 6, timezone.utc),
+    "Timestamp": datetime(1500, 1, 2, 3, 4, 5, 6, UTC),
     "String": "it's é\0",
     "Binary": b"\0\xff",
     "Json": '{"a": 1}',

@@ -3,7 +3,7 @@
 import json
 import subprocess
 from dataclasses import replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pandas as pd
 import pyarrow.parquet as pq
@@ -26,7 +26,7 @@ VIEW = {"name": "p/v@1", "groups": [{"name": name, "event_time": time} for name,
 
 
 def day(number):
-    return datetime(2024, 1, number, tzinfo=timezone.utc)
+    return datetime(2024, 1, number, tzinfo=UTC)
 
 
 def values(training, name):

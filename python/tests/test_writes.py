@@ -6,7 +6,7 @@ import subprocess
 import sys
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from pathlib import Path
 
@@ -19,7 +19,7 @@ import pytest
 import stoa
 from support import another, command, variables
 
-NOON = datetime(2024, 3, 2, 12, tzinfo=timezone.utc)
+NOON = datetime(2024, 3, 2, 12, tzinfo=UTC)
 
 # The feature type, and a column of three rows in one of the encodings that Arrow has for it.
 COLUMNS = [

@@ -1,7 +1,7 @@
 """Definitions for `stoa apply`. Names are PROJECT/NAME, every version is 1, and the only entity is `customer`."""
 
 from collections.abc import Sequence
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 Document = dict[str, Any]
@@ -16,7 +16,7 @@ SUMS = [
 
 
 def ago(seconds: float = 0) -> str:
-    return (datetime.now(timezone.utc) - timedelta(seconds=seconds)).isoformat()
+    return (datetime.now(UTC) - timedelta(seconds=seconds)).isoformat()
 
 
 def project(name: str, **fields: Any) -> Document:

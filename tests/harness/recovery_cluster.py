@@ -163,7 +163,7 @@ class Cluster(NodeProcesses):
         """Waits briefly for success, because a new cluster enables features only after it has formed."""
         return until(lambda: self.try_apply(*documents), lambda result: result.code == 0, 20).output
 
-    def join(self, home: "Cluster", *options: str) -> Result:
+    def join(self, home: Cluster, *options: str) -> Result:
         target = "--home", home.seeds, "--home-certs", home.certs
         return self.run("federation", "join", self.name, *options, "--yes", *target)
 

@@ -2,15 +2,12 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 # Long enough for debug builds on a busy machine.
 WAIT_SECONDS_MAX = 120
 
 
-def poll(
+def poll[T](
     observe: Callable[[], T],
     accept: Callable[[T], object] = bool,
     seconds: float = WAIT_SECONDS_MAX,
@@ -28,7 +25,7 @@ def poll(
     return seen
 
 
-def until(observe: Callable[[], T], accept: Callable[[T], object] = bool, seconds: float = WAIT_SECONDS_MAX) -> T:
+def until[T](observe: Callable[[], T], accept: Callable[[T], object] = bool, seconds: float = WAIT_SECONDS_MAX) -> T:
     """Like `poll`, but fails when time runs out."""
     seen = poll(observe, accept, seconds)
     assert accept(seen), f"after {seconds} s: {seen}"

@@ -55,7 +55,7 @@ def compute(messages):
                 event = json.loads(message.value())
                 product, at = event["product_id"], event["at"]
                 values = {name: int(event[name]) for name in FEATURES if name in event}
-        except (ValueError, KeyError):
+        except ValueError, KeyError:
             bad.add((message.partition(), message.offset()))
             continue
         order = (at, message.offset(), message.partition())

@@ -9,7 +9,7 @@ import signal
 import struct
 import subprocess
 import sys
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from itertools import product
 from typing import Any
 
@@ -93,7 +93,7 @@ def start(cluster: Cluster, *programs: str) -> None:
 
 def fill(cluster: Cluster, seed: int) -> None:
     """Writes ordinary numbers to half of the keys, because one extreme value would hide all others in a sum."""
-    rng, now = random.Random(seed), datetime.now(timezone.utc)
+    rng, now = random.Random(seed), datetime.now(UTC)
 
     def number(key: int, odd: list[float]) -> float:
         return rng.choice(odd) if key % 2 else rng.gauss(0, 1) * 10 ** rng.randint(-4, 3)

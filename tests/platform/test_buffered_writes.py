@@ -2,7 +2,7 @@
 
 import time
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 
@@ -29,7 +29,7 @@ def test_events_count_once_through_a_split_and_lost_leaders(cluster: Cluster) ->
             faults, rounds = pool.submit(disturb), 0
             while not faults.done():
                 for key in KEYS:
-                    writer.write_row({"customer_id": key, "at": datetime.now(timezone.utc), "n": key})
+                    writer.write_row({"customer_id": key, "at": datetime.now(UTC), "n": key})
                 rounds += 1
                 time.sleep(0.01)
         faults.result()

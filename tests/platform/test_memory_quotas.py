@@ -6,7 +6,7 @@ import signal
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from itertools import count
 from typing import Any
 
@@ -263,7 +263,7 @@ SHAPES: dict[str, tuple[str, int, Callable[[int], Any]]] = {
     "shape", [pytest.param(one, marks=() if one == "text" else pytest.mark.full) for one in SHAPES]
 )
 def test_a_dry_run_estimates_the_measured_usage(shared: Cluster, shape: str) -> None:
-    (kind, columns, value), rows, now = SHAPES[shape], range(6000), datetime.now(timezone.utc)
+    (kind, columns, value), rows, now = SHAPES[shape], range(6000), datetime.now(UTC)
     names = ["n", *(f"n{column}" for column in range(1, columns))]
     options: dict[str, Any] = {"aggregates": SUMS} if shape == "aggregates" else {}
     definition = group(f"{shape}/rows", [{"name": name, "type": kind} for name in names], **options)

@@ -2,7 +2,7 @@
 
 import json
 from collections import Counter
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from itertools import count
 from typing import Any
@@ -74,7 +74,7 @@ def test_reads_get_their_level_or_are_marked_and_default_reads_need_no_source(fe
     assert "a mirror may be behind its source" in output and "Stale" not in output, output
 
     for value in range(5):
-        own.write([{"customer_id": 100, "at": datetime.now(timezone.utc), "n": value}])
+        own.write([{"customer_id": 100, "at": datetime.now(UTC), "n": value}])
         found = until(lambda: both.get([100, 1]), lambda found: "stale" not in list(found.status("n")))
         assert found.to_dict()["n"] == [value, -1] and found.to_dict()["copied"] == [None, 30]
         assert list(found.status("copied")) == ["not_found", "present"], "the client has not written to the mirror"

@@ -4,7 +4,7 @@ import signal
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from itertools import takewhile
 
 import pytest
@@ -35,7 +35,7 @@ def test_packed_batches_are_streamed_in_order_after_a_crash(testbed: Testbed) ->
     cluster, names = testbed.cluster(partitions=1), ["shop/even", "shop/odd"]
     cluster.apply(project("shop"), CUSTOMER, *table(names[0]), *table(names[1]))
     groups = [cluster.client().group(f"{names[writer % 2]}@1") for writer in range(WRITERS)]
-    now = datetime.now(timezone.utc)
+    now = datetime.now(UTC)
 
     def write(writer: int) -> None:
         for n in range(writer, WRITERS * WRITES, WRITERS):

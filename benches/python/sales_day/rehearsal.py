@@ -76,7 +76,7 @@ def print_phases(figures: Figures) -> None:
     ]
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     for row in table:
-        print("|", " | ".join(map(str.ljust, row, widths)), "|")
+        print("|", " | ".join(map(str.ljust, row, widths, strict=True)), "|")
 
 
 def shown(check: Check) -> Check:

@@ -71,7 +71,7 @@ class Column:
     member: str | None
 
     @staticmethod
-    def of(field: Field, features: Mapping[str, str], keys: Mapping[str, str]) -> "Column":
+    def of(field: Field, features: Mapping[str, str], keys: Mapping[str, str]) -> Column:
         """The column among `features` that can hold the field. If none can, a new one with an unused name."""
         feast_type = field.dtype.to_value_type().name
         kind = _kind_of(feast_type, field.vector_length)

@@ -3,7 +3,7 @@
 import inspect
 import time
 from collections.abc import Sequence
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from feast import FeatureView, metrics
@@ -90,7 +90,7 @@ class Read:
         vectors = response.results
         rows = zip(vectors[0].statuses, vectors[0].event_timestamps, *(of.values for of in vectors), strict=True)
         return [
-            (at.ToDatetime(timezone.utc), dict(zip(features, values, strict=True)))
+            (at.ToDatetime(UTC), dict(zip(features, values, strict=True)))
             if status == FieldStatus.PRESENT
             else (None, None)
             for status, at, *values in rows

@@ -6,7 +6,7 @@ import itertools
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from feast import Entity, FeatureService, FeatureView, RepoConfig, utils
 from feast.infra.online_stores.online_store import OnlineStore
@@ -25,8 +25,6 @@ from ._write import BATCH_ROWS, Event, Rows, Writer
 
 # Callers can request any combination of features, so the cache of joined views needs a limit.
 _JOINS_MAX = 1024
-
-Result = TypeVar("Result")
 
 
 class StoaOnlineStoreConfig(FeastConfigBaseModel):  # type: ignore[misc]
@@ -206,7 +204,7 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
                 )
         return group, columns
 
-    def _retry_if_outdated(self, call: Callable[..., Result], *arguments: Any) -> Result:
+    def _retry_if_outdated[Result](self, call: Callable[..., Result], *arguments: Any) -> Result:
         with self._clearing_cache_if_outdated():
             return call(*arguments)
         return call(*arguments)

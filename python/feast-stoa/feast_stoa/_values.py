@@ -3,9 +3,8 @@
 import base64
 import json
 import math
-import re
 from collections.abc import Callable
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import Any
 from uuid import UUID
@@ -16,7 +15,7 @@ from google.protobuf import json_format
 # Feast's null timestamp. Arrays cannot hold nulls, so there it is stored as it is; NumPy reads it as NaT.
 _NO_TIME = -(2**63)
 _SECOND_US = 1_000_000
-_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 # A value that JSON has no type for is an object with this one member, which holds the Value in protobuf's JSON form.
 _ESCAPE = "$feast"
 _JSON_SCALARS = {"bool_val", "int32_val", "int64_val", "float_val", "double_val", "string_val"}
@@ -76,7 +75,7 @@ def decoder(member: str, kind: str) -> Callable[[Any], Value]:
     def decode(stored: Any) -> Value:
         try:
             return as_declared(member, stored)
-        except (ValueError, TypeError, AttributeError, ArithmeticError):
+        except ValueError, TypeError, AttributeError, ArithmeticError:
             return _inferred(_parsed(stored) if kind == "Json" else stored)
 
     return decode
@@ -198,9 +197,9 @@ def _zoned_text(zoned: Any) -> str:
 
 def _zoned_value(text: str) -> Value:
     instant, _, zone = text.removesuffix("]").partition("[")
-    # Feast keeps whole seconds, and Python 3.10 parses neither Z nor every fraction.
-    time = datetime.fromisoformat(re.sub(r"\.\d+", "", instant).replace("Z", "+00:00"))
+    time = datetime.fromisoformat(instant)
     if not zone and time.utcoffset():
         zone = str(time.tzinfo)
-    seconds = (time.replace(tzinfo=time.tzinfo or timezone.utc) - _EPOCH) // timedelta(seconds=1)
+    # Feast keeps whole seconds.
+    seconds = (time.replace(tzinfo=time.tzinfo or UTC) - _EPOCH) // timedelta(seconds=1)
     return Value(zoned_timestamp_val={"unix_timestamp": seconds, "zone": zone})

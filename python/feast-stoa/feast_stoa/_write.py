@@ -38,7 +38,7 @@ class Rows(NamedTuple):
     values: list[list[Any]]
 
     @staticmethod
-    def of_events(events: Sequence[Event], features: list[str], columns: list[Column]) -> "Rows":
+    def of_events(events: Sequence[Event], features: list[str], columns: list[Column]) -> Rows:
         keys, values, event_times, created_times = zip(*events, strict=True)
         return Rows(
             key_columns(keys),
@@ -56,7 +56,7 @@ class Writer:
         self._problems: Counter[str] = Counter()
         self._rows = self._written = self._expired = 0
 
-    def __enter__(self) -> "Writer":
+    def __enter__(self) -> Writer:
         return self
 
     def __exit__(self, *_: object) -> None:

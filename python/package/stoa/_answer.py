@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from enum import Enum
+from enum import StrEnum
 from html import escape
 from typing import TYPE_CHECKING, Any
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 _ROWS_SHOWN = 10
 
 
-class Status(str, Enum):
+class Status(StrEnum):
     """The status of a value. Compares equal to its string form."""
 
     PRESENT = "present"
@@ -35,9 +35,6 @@ class Status(str, Enum):
     EXPIRED = "expired"
     STALE = "stale"
     UNAVAILABLE = "unavailable"
-
-    def __str__(self) -> str:
-        return self.value
 
 
 class Answer:
@@ -166,7 +163,9 @@ class Answer:
             return str(value) if status is Status.PRESENT else f"({status})" if value is None else f"{value} ({status})"
 
         first = clamped(self.to_arrow().slice(0, _ROWS_SHOWN)).to_pydict()
-        return pd.DataFrame({name: list(map(cell, values, self.status(name))) for name, values in first.items()})
+        return pd.DataFrame(
+            {name: list(map(cell, values, self.status(name), strict=False)) for name, values in first.items()}
+        )
 
     def _group(self, column: str) -> int:
         return self._found.columns()[self._positions([column])[0]][1]
@@ -184,7 +183,7 @@ def polars_of(table: pa.Table) -> pl.DataFrame:
     with importing:
         import polars as pl
 
-    return pl.DataFrame(list(map(pl.Series, table.column_names, table.columns)))
+    return pl.DataFrame(list(map(pl.Series, table.column_names, table.columns, strict=True)))
 
 
 def pandas_of(table: pa.Table) -> pd.DataFrame:

@@ -25,7 +25,7 @@ def table(answer: _native.Answer) -> pa.Table:
     return parts[0] if len(parts) == 1 else pa.concat_tables(parts, promote_options="permissive")
 
 
-def record_batch(named: "_native.NamedBuffers") -> pa.RecordBatch:
+def record_batch(named: _native.NamedBuffers) -> pa.RecordBatch:
     names, buffers = named
     return pa.RecordBatch.from_arrays(_arrays(buffers), names)
 
@@ -63,7 +63,7 @@ def type_of(kind: str) -> pa.DataType:
     return _TIME if kind == "Timestamp" else pa.type_for_alias({"Json": "string", "Date": "date32"}.get(kind, kind))
 
 
-def _arrays(columns: "_native.Buffers") -> list[pa.Array]:
+def _arrays(columns: _native.Buffers) -> list[pa.Array]:
     prepare_conversions()
     rows, kinds, body, spans = columns
     whole = pa.py_buffer(body)

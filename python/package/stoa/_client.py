@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from operator import methodcaller
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, Self
 
 from . import _catalog, _erasure, _native, _program
 from ._buffer import close_buffers
@@ -26,8 +26,6 @@ from .errors import InvalidInput
 if TYPE_CHECKING:
     from .offline._training.named import SavedTrainingSet
     from .offline._training.training_set import TrainingSet
-
-Self = TypeVar("Self", bound="Client")
 
 
 def connect(
@@ -244,7 +242,7 @@ class Client:
         finally:
             self._link.close()
 
-    def __enter__(self: Self) -> Self:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -141,7 +141,7 @@ def _purge_options(
     return math.ceil(min(timeout, 2**32 - 1)), sweep, _strings(lists["include"]), _strings(lists["exclude_history"])
 
 
-def _run_offline(link: Link, job: Mapping[str, Any], given: str) -> "subprocess.CompletedProcess[bytes]":
+def _run_offline(link: Link, job: Mapping[str, Any], given: str) -> subprocess.CompletedProcess[bytes]:
     """The job has its own process, because deltalake does not work across a fork."""
     environment = link.settings.environment() | {"STOA_OFFLINE_JOB": json.dumps(job), "PYTHONSAFEPATH": "1"}
     return subprocess.run(_HISTORY_COMMAND, input=given.encode(), env=environment, capture_output=True, check=False)

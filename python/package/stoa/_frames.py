@@ -3,7 +3,7 @@
 import math
 import uuid
 from collections.abc import Callable, Collection, Iterable, Mapping
-from datetime import date, datetime, timezone
+from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Any
 
@@ -156,9 +156,9 @@ def _object(value: Any, kind: str) -> Any:
         raise ValueError(f"{value!r} is not a string; convert the column to strings in the format that you want")
     # pyarrow infers the type from the first value, so after a date it would drop the time of day from a datetime.
     if isinstance(value, datetime):
-        return value.astimezone(timezone.utc) if value.tzinfo else value.replace(tzinfo=timezone.utc)
+        return value.astimezone(UTC) if value.tzinfo else value.replace(tzinfo=UTC)
     if isinstance(value, date):
-        return datetime(value.year, value.month, value.day, tzinfo=timezone.utc)
+        return datetime(value.year, value.month, value.day, tzinfo=UTC)
     if isinstance(value, uuid.UUID):
         return value.bytes if kind == "Binary" else str(value)
     return value.item() if isinstance(value, np.bool_ | np.str_) else value

@@ -9,12 +9,10 @@ import sys
 from collections.abc import Callable
 from functools import cache, partial
 from importlib import import_module
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakValueDictionary
 
 from . import _native
-
-Result = TypeVar("Result")
 
 # Further calls wait for a thread. They are not gevent's own threads, so that a stalled cluster delays no DNS lookup.
 _THREADS_MAX = 64
@@ -31,7 +29,7 @@ def current_hub() -> Any:
     return None if hub is sys.modules["gevent"].getcurrent() else hub
 
 
-def blocking(call: Callable[..., Result], *arguments: Any) -> Result:
+def blocking[Result](call: Callable[..., Result], *arguments: Any) -> Result:
     """Makes a call of the extension that may wait. If its greenlet is killed, the call still runs to its end."""
     if (hub := current_hub()) is None:
         return call(*arguments)

@@ -7,7 +7,7 @@ import os
 import warnings
 from collections.abc import Sequence
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, Unpack
 
 from . import _native
 from ._buffered_writer import BufferedWriter
@@ -34,8 +34,6 @@ from ._write import (
 from .errors import Conflict, Forbidden, InvalidInput, NotFound, StoaError, _from_code
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
     from .offline._history import History
 
 
@@ -178,7 +176,7 @@ class Group(Handle[_native.Group]):
         if not self._is_known_online:
             try:
                 found = blocking(_native.unserved, native)
-            except (Forbidden, InvalidInput, NotFound):
+            except Forbidden, InvalidInput, NotFound:
                 # The write reports the cause, or follows the feature group to its new cluster.
                 return True
             self._is_known_online = not found or found[0] == "unfilled"
@@ -272,7 +270,7 @@ class Group(Handle[_native.Group]):
             batch = to_batch(native, frame, options)
             has_unknown_columns = "null" in map(str, batch.schema.types)
             report = None if has_unknown_columns else write_batch(native, batch, options, meter)
-        except (InvalidInput, NotFound):
+        except InvalidInput, NotFound:
             if (current := self._reopen()).has_definition_of(native):
                 raise
             return write(current)

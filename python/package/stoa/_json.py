@@ -5,7 +5,7 @@ import json
 import math
 import uuid
 from collections.abc import Mapping
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any
 
@@ -21,7 +21,7 @@ def to_json(value: Any) -> str:
     try:
         try:
             return _encode_plain(value)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return _encode(value)
     except RecursionError:
         raise ValueError("the value is nested too deeply for JSON, or contains itself") from None
@@ -69,7 +69,7 @@ def _name(key: Any) -> str:
 
 def _text(value: Any) -> str:
     if isinstance(value, datetime):
-        utc = value.astimezone(timezone.utc) if value.tzinfo else value
+        utc = value.astimezone(UTC) if value.tzinfo else value
         return f"{utc.date().isoformat()}T{_text(utc.time())}Z"
     if isinstance(value, date):
         return value.isoformat()

@@ -4,7 +4,7 @@ import sys
 import uuid
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from typing import Any
 
@@ -12,7 +12,7 @@ from ._imports import importing, prepare_conversions
 from ._native import normalized_name
 from .errors import InvalidInput
 
-_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _DAY_US = 86_400_000_000
 _SCALARS = (int, str, bytes, bytearray, memoryview)
 _NULL_MARKERS = (("pandas", "NA"), ("numpy.ma", "masked"))
@@ -113,7 +113,7 @@ def index_of(keys: Any) -> Any:
 
 def microseconds(time: datetime) -> int:
     """Returns the microseconds since 1970. A time without a zone is UTC, as in loads."""
-    return ((time if time.tzinfo else time.replace(tzinfo=timezone.utc)) - _EPOCH) // timedelta(microseconds=1)
+    return ((time if time.tzinfo else time.replace(tzinfo=UTC)) - _EPOCH) // timedelta(microseconds=1)
 
 
 def _find(name: str, columns: Iterable[Any], wanted: Collection[str]) -> Any:

@@ -10,7 +10,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
 from html import escape
-from typing import Any, Generic, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
 from . import _native
@@ -22,9 +22,6 @@ from .errors import InvalidInput, NotFound, StoaError
 # For this long after a write, reads lower their staleness bound to include it. Healthy replicas lag by only
 # milliseconds.
 _OWN_WRITES_S = 10.0
-
-Native = TypeVar("Native", _native.View, _native.Group)
-Result = TypeVar("Result")
 
 
 class _ProcessState:
@@ -74,7 +71,7 @@ class Link:
             if (state := other._processes.get(os.getpid())) and state.connection:
                 state.connection.set_token(token)
 
-    def another(self) -> "Link":
+    def another(self) -> Link:
         """A link with a connection of its own, which gets this one's later tokens too."""
         self._others.add(other := Link(self.settings))
         return other
@@ -105,7 +102,7 @@ class Link:
         self._processes.clear()
 
 
-class Handle(Generic[Native]):
+class Handle[Native: (_native.View, _native.Group)]:
     """A feature view or feature group. `keys` and `features` map names to types, in order."""
 
     def __init__(self, link: Link, name: str, opener: Callable[[_native.Connection], Native]) -> None:
@@ -162,7 +159,7 @@ class Handle(Generic[Native]):
     def _adopt(self, keys: dict[str, str], features: dict[str, str]) -> None:
         self.keys, self.features = keys, features
 
-    def _retry_if_outdated(self, call: Callable[[Native], Result]) -> Result:
+    def _retry_if_outdated[Result](self, call: Callable[[Native], Result]) -> Result:
         """Runs `call`, and once more on the current definition if it failed because the open one is outdated."""
         native = self._open()
         try:

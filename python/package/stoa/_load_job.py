@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Callable, Iterable
 from contextlib import closing
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 from uuid import uuid4
 
 from . import _native
@@ -16,8 +16,6 @@ from ._write import WriteOptions, arguments_of, report_of, to_batch
 from .errors import InvalidInput
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
-
     from ._group import Group
 
 # Each part takes one of the 1,024 writer sessions that a partition remembers.

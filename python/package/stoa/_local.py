@@ -45,7 +45,7 @@ def local(
     keep: bool = False,
     fresh: bool = False,
     brokers: str | None = None,
-) -> "LocalClient":
+) -> LocalClient:
     """Connects to the cluster running in `directory`, or starts one. Its data persists there between runs.
 
     A cluster started by this call stops when this process exits for any reason, unless `keep` is set. `fresh` deletes
@@ -179,8 +179,6 @@ def _spawn(command: list[str], stdin: int, log: IO[bytes]) -> subprocess.Popen[b
         stdin=stdin,
         stdout=log,
         stderr=log,
-        # Python 3.10 ignores PYTHONSAFEPATH, and would import modules from the notebook's directory.
-        cwd="/" if sys.version_info < (3, 11) else None,
         env=environment,
         # Interrupting a notebook cell must not send it SIGINT.
         start_new_session=True,

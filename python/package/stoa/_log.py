@@ -4,7 +4,7 @@ import json
 import tempfile
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Unpack
 
 from . import _program
 from ._file_options import FileOptions, labels_with
@@ -13,8 +13,6 @@ from ._link import Link
 from ._progress import Progress
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
     from .offline._logs.skew import Skew
     from .offline._training.history_rows import HistoryRows
     from .offline._training.log_training_set import LogTrainingSet

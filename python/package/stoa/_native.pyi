@@ -1,6 +1,6 @@
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -11,10 +11,10 @@ from ._settings import Settings
 VERSION: str
 SMALL_FRAME_ROWS_MAX: int
 
-Buffers: TypeAlias = tuple[int, list[str], NDArray[np.uint8], list[tuple[int, int]]]
-NamedBuffers: TypeAlias = tuple[list[str], Buffers]
-Inputs: TypeAlias = tuple[list[list[Any]], int | None] | None
-Chunk: TypeAlias = tuple[list[int], NamedBuffers]
+type Buffers = tuple[int, list[str], NDArray[np.uint8], list[tuple[int, int]]]
+type NamedBuffers = tuple[list[str], Buffers]
+type Inputs = tuple[list[list[Any]], int | None] | None
+type Chunk = tuple[list[int], NamedBuffers]
 
 def pack_numbers(values: list[Any]) -> bytes | None: ...
 def convert_keys(type: str, values: list[Any]) -> tuple[list[Any], str | None]: ...
@@ -79,7 +79,7 @@ class Catalog:
     def fit_source(self, name: str) -> str: ...
     def drop(self, kind: str, name: str, to: str | None = None, if_unused: bool = False) -> list[str]: ...
 
-_PurgeOptions: TypeAlias = tuple[int, Callable[[], None], list[str], list[str]]
+type _PurgeOptions = tuple[int, Callable[[], None], list[str], list[str]]
 
 class Erasure:
     def __init__(self, connection: Connection, entity: str, options: dict[str, Any]) -> None: ...

@@ -5,7 +5,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from tempfile import TemporaryDirectory, TemporaryFile
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -19,7 +19,6 @@ from .errors import BadRows, StoaError
 if TYPE_CHECKING:
     from .offline._writes.backfill import BackfillReport
 
-Report = TypeVar("Report", bound="WriteReport | BackfillReport")
 
 _SAMPLE_ROWS = 1024
 _ROW_GROUP_BYTES = 16 << 20
@@ -27,7 +26,9 @@ _ROW_GROUP_BYTES = 16 << 20
 _ROW_GROUP_ROWS_MAX = 1 << 16
 
 
-def load_stream(group: _native.Group, stream: Any, options: WriteOptions, load: Callable[[Any], Report]) -> Report:
+def load_stream[Report: WriteReport | BackfillReport](
+    group: _native.Group, stream: Any, options: WriteOptions, load: Callable[[Any], Report]
+) -> Report:
     """Calls `load` with a table or the path of a Parquet file, and reports as for a frame.
 
     The file's digest identifies the load, so its bytes must not depend on how the stream is divided into batches.
@@ -92,7 +93,7 @@ def _variable_size(column: pa.Array) -> pa.Array:
     return _list_of(column) if pa.types.is_fixed_size_list(column.type) else column
 
 
-def _counted_from_zero(report: Report, options: WriteOptions) -> Report:
+def _counted_from_zero[Report: WriteReport | BackfillReport](report: Report, options: WriteOptions) -> Report:
     report.bad[:] = [BadRow(bad.row - 1, bad.reason) for bad in report.bad]
     if report.bad and (path := options.get("bad_rows")):
         with open(path, "r+", encoding="utf-8") as listed, TemporaryFile("w+", encoding="utf-8") as changed:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
-from typing import TYPE_CHECKING, Generic, TypeVar
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING
 
 from . import _native
 from ._imports import importing
@@ -15,11 +15,10 @@ from .errors import StoaError
 if TYPE_CHECKING:
     import pyarrow as pa
 
-Native = TypeVar("Native", _native.Scan, _native.Changes)
 
 # Iteration reports an unavailable partition only after this long without changes. It covers the restart of a node.
 _UNAVAILABLE_AFTER_S = 30.0
-_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @dataclass(frozen=True)
@@ -44,7 +43,7 @@ class Gap:
     last: int
 
 
-class _Stream(Generic[Native]):
+class _Stream[Native: (_native.Scan, _native.Changes)]:
     def __init__(self, link: Link, native: Native) -> None:
         self._link = link
         link.process_state().opened[self] = native

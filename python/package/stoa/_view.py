@@ -7,7 +7,7 @@ from concurrent import futures
 from contextlib import suppress
 from datetime import datetime, timedelta
 from time import monotonic
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Unpack
 from weakref import WeakValueDictionary
 
 from . import _greenlets, _native
@@ -24,8 +24,6 @@ from ._unavailable import UnavailableAnswer
 from .errors import InvalidInput, NotFound, Unavailable, _from_code, _from_message
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
     from .definitions import FeatureView
     from .encoders import Encoder
     from .offline._scoring.scoring_set import ScoringSet

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from confluent_kafka import (
     OFFSET_BEGINNING,
@@ -39,7 +39,6 @@ from kafka_services.certificates import write_certificates
 from ports import free_ports
 
 USER, PASSWORD = "ingest", "sasl-password"
-T = TypeVar("T")
 
 
 class Broker(KafkaProcess):
@@ -219,7 +218,7 @@ class Broker(KafkaProcess):
         os.kill(int((self.dir / "pid").read_text()), number)
 
 
-def _retry(request: Callable[[], T]) -> T:
+def _retry[T](request: Callable[[], T]) -> T:
     """Requests fail for a moment after a topic is created or the broker restarts."""
     end = time.monotonic() + 90
     while True:

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import pyarrow.parquet
 from confluent_kafka import Message, Producer
@@ -21,7 +21,6 @@ from kafka_services.worker import Worker
 PAST_MS = (int(time.time()) - 3600) * 1000
 # Far longer than anything takes, even on an overloaded machine.
 WAIT_S = 120
-T = TypeVar("T")
 _numbers = itertools.count(1)
 
 
@@ -133,7 +132,7 @@ class Pipeline:
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
-    def wait(self, what: str, look: Callable[[], T | None]) -> T:
+    def wait[T](self, what: str, look: Callable[[], T | None]) -> T:
         """Like `until`, but fails at once if a worker exits by itself."""
 
         def checked() -> T | None:

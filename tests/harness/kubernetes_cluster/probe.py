@@ -46,5 +46,5 @@ class Probe:
                     return True
                 connection.request("GET", action["path"])
                 return 200 <= connection.getresponse().status < 400
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return False

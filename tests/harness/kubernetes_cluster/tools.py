@@ -5,15 +5,12 @@ import shlex
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from waiting import poll
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 # Only a hang should reach this, even on a busy machine.
 WAIT_SECONDS_MAX = 300
-
-T = TypeVar("T")
 
 
 class CommandError(Exception):
@@ -33,7 +30,7 @@ def run(*command: str | Path, stdin: str = "") -> str:
     return done.stdout
 
 
-def wait_for(what: str, condition: Callable[[], T | None], seconds: float = WAIT_SECONDS_MAX) -> T:
+def wait_for[T](what: str, condition: Callable[[], T | None], seconds: float = WAIT_SECONDS_MAX) -> T:
     """Returns the first true value of `condition`."""
     if not (value := poll(condition, seconds=seconds, interval=0.3)):
         raise TimeoutError(f"waited {seconds} s for {what}")

@@ -49,7 +49,7 @@ class Machine:
         """The command of `ip` with which others reach this machine's pods."""
         return f"route add {self.pod_network} via {self.ip}"
 
-    def files(self, machines: Sequence["Machine"], kubeconfig: str, ca: str, token: str) -> dict[str, str]:
+    def files(self, machines: Sequence[Machine], kubeconfig: str, ca: str, token: str) -> dict[str, str]:
         """What `guest/run-kubelet.sh` reads, by path."""
         network = [
             f"address add {self.ip}/24 dev eth0",

@@ -31,7 +31,7 @@ def start_workload(test: Scenario) -> Workload:
     def answers() -> bool:
         try:
             return bool(workload.ask())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
 
     test.wait("the workload", answers)

@@ -4,7 +4,6 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 from e2e.scenario import say
 from e2e.workload import Workload
@@ -21,8 +20,6 @@ _POLL_SECONDS = 2
 # Asking the workload takes a new connection through the kubelet, which is slow under emulation. Its counters only rise.
 _WORKLOAD_POLL_SECONDS = 20
 
-T = TypeVar("T")
-
 
 class Scenario:
     def __init__(self, namespace: Namespace, chart: Path, values: Sequence[Path], workload_program: Path) -> None:
@@ -35,7 +32,7 @@ class Scenario:
         self._watch = PodWatch(namespace, self.pods)
         self._workload_due = 0.0
 
-    def run(self, step: Callable[["Scenario"], None]) -> None:
+    def run(self, step: Callable[[Scenario], None]) -> None:
         say(f"== {step.__name__}")
         start = time.monotonic()
         step(self)
@@ -53,13 +50,13 @@ class Scenario:
         finally:
             self._watch.stop()
 
-    def wait(self, what: str, condition: Callable[[], T | None]) -> T:
+    def wait[T](self, what: str, condition: Callable[[], T | None]) -> T:
         """Returns the first true value of `condition`."""
         if not (value := self.poll(condition, _WAIT_SECONDS_MAX)):
             raise TimeoutError(f"waited {_WAIT_SECONDS_MAX} s for {what}")
         return value
 
-    def poll(self, condition: Callable[[], T | None], seconds: float) -> T | None:
+    def poll[T](self, condition: Callable[[], T | None], seconds: float) -> T | None:
         """Like `wait`, but returns a false value when the time runs out."""
         end = time.monotonic() + seconds
         while True:

@@ -141,7 +141,7 @@ class Release:
     def _report(self, name: str) -> Json | None:
         try:
             status, body = self.https(f"/v1/cluster/{name}", "admin")
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return None
         return json.loads(body) if status == 200 else None
 

@@ -4,7 +4,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from kubernetes_cluster.api import Json
 from kubernetes_cluster.control_plane import ControlPlane
@@ -20,8 +20,6 @@ from .zones import ZoneMonitor
 CRASHING_IMAGE = "stoa:crashing"
 # Shorter than a step of the kubelet, so that no restart goes unseen.
 _SAMPLE_SECONDS = 0.1
-
-T = TypeVar("T")
 
 
 class Rigor(NamedTuple):
@@ -58,7 +56,7 @@ class Scenario:
             sample()
             threading.Thread(target=self._repeat, args=[sample], daemon=True).start()
 
-    def run(self, step: Callable[["Scenario"], None]) -> None:
+    def run(self, step: Callable[[Scenario], None]) -> None:
         say(f"== {step.__name__}")
         start, self._earlier_events = time.monotonic(), len(self.release.events())
         self._subjects.clear()
@@ -82,7 +80,7 @@ class Scenario:
     def start_workload(self, pool: str) -> None:
         self.workloads.append(workload_pod.start(self.plane, self.release, pool, self._read_deadline_ms))
 
-    def wait(self, what: str, condition: Callable[[], T | None]) -> T:
+    def wait[T](self, what: str, condition: Callable[[], T | None]) -> T:
         def checked() -> T | None:
             self._check()
             return condition()

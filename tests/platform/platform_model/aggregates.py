@@ -59,7 +59,7 @@ def train_aggregates(world: World) -> None:
     has_gap = PURCHASES in model.gaps
     purchases = model.purchased if has_gap else model.counted | model.backfilled
     expected = [row for at in times for row in model.totals(purchases, at)]
-    if not (all(map(_is_subset, got, expected)) if has_gap else got == expected):
+    if not (all(map(_is_subset, got, expected, strict=False)) if has_gap else got == expected):
         raise Violation(Invariant.COPIES, f"a training set has {PURCHASES} = {got}, expected {expected}")
     model.archived = frozenset() if has_gap else model.counted
 
@@ -74,9 +74,9 @@ def check_rebuilt(world: World) -> None:
             return Violation(Invariant.HEALTH, f"{PURCHASES} = {rows}")
         got = [row if isinstance(row[0], int) else None for row in rows]
         wrong = Violation(Invariant.SERVED, f"{PURCHASES} = {got} after a recovery, expected {least} to {most}")
-        is_complete = all(map(_is_subset, least, got))
+        is_complete = all(map(_is_subset, least, got, strict=False))
         # Only a source may still be replaying.
-        if not all(map(_is_subset, got, most)) or not (is_complete or world.kafka):
+        if not all(map(_is_subset, got, most, strict=False)) or not (is_complete or world.kafka):
             raise wrong
         return None if is_complete else wrong
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 HOME, MEMBER = CLUSTERS = "home", "ranking"
 PROJECTS = "crm", "shop"
@@ -18,7 +18,7 @@ TTLS = {"30d": timedelta(days=30), "2h": timedelta(hours=2)}
 LONG_TTL, SHORT_TTL = TTLS
 # Within the long TTL, and beyond the short one plus the late horizon, when rows are removed.
 LATE = timedelta(days=10)
-EPOCH, NEVER = (datetime(year, 1, 1, tzinfo=timezone.utc) for year in (1970, 9999))
+EPOCH, NEVER = (datetime(year, 1, 1, tzinfo=UTC) for year in (1970, 9999))
 # Makes values rare enough to search files for them.
 VALUE_PREFIX = 7 * 10**15
 
@@ -26,7 +26,7 @@ Column = list[int | None]
 
 
 def now() -> datetime:
-    return datetime.now(timezone.utc)
+    return datetime.now(UTC)
 
 
 def project_of(group: str) -> str:

@@ -2,7 +2,7 @@
 
 import warnings
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import pyarrow as pa
 
@@ -17,8 +17,6 @@ from .model import GROUPS, KEYS, Model, now, project_of
 from .registry import action
 from .violation import Invariant, Violation
 from .world import World
-
-Result = TypeVar("Result")
 
 Row = tuple[int | None, int | None, float]
 """A logged key, value and prediction."""
@@ -140,7 +138,7 @@ def _new_view(world: World, group: str, **options: object) -> str:
     return name
 
 
-def _eventually(world: World, call: Callable[[], Result]) -> Result:
+def _eventually[Result](world: World, call: Callable[[], Result]) -> Result:
     """A new definition takes a moment to reach the other cluster and its archiver."""
 
     def attempt() -> Result | stoa.StoaError:

@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from uuid import uuid4
 
 import pyarrow as pa
@@ -29,7 +29,6 @@ from .tasks import collect, task_errors
 if TYPE_CHECKING:
     from .._group import Group
 
-Result = TypeVar("Result")
 
 # A smaller part is not worth a connection and a writer session.
 PART_ROWS_MIN = 250_000
@@ -96,7 +95,7 @@ class CheckedFrame:
         self.identity = sha256(f"{signature} {self.parts} {checksums.tolist()}".encode()).hexdigest()
         meter.show(("checking", self._rows, self._rows) if self._rows else None)
 
-    def map_parts(self, write: Callable[[int, Iterable[pa.Table]], Result]) -> list[Result]:
+    def map_parts[Result](self, write: Callable[[int, Iterable[pa.Table]], Result]) -> list[Result]:
         """Calls `write` on the executors with the number and the rows of each part that has any."""
         if not self._rows:
             return []

@@ -3,15 +3,13 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, replace
 from datetime import date, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, Unpack
 
 from .._imports import importing
 from ..errors import InvalidInput
 from ..types import FeatureType, KeyType
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
     from .._file_options import FileOptions
 
 Unit = Literal["s", "ms", "us", "ns", "date"]

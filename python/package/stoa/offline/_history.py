@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Unpack
 
 from .._progress import Progress
 from .._terminal import print_text
@@ -18,8 +18,6 @@ from ._tables.table import Table
 if TYPE_CHECKING:
     import os
     from datetime import datetime
-
-    from typing_extensions import Unpack
 
     from .._client import Client
     from .._group import Group

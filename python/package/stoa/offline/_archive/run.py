@@ -120,7 +120,7 @@ class Run:
         before = self._reader.position().hex(), self._reader.next_order()
         try:
             chunks, gaps = self._reader.read(READ_S, READ_BYTES)
-        except (Unavailable, InvalidInput):
+        except Unavailable, InvalidInput:
             # If the cluster has lost a quorum, these rows may be the last copy.
             if self._rows:
                 self._commit(*before, reserve=False)

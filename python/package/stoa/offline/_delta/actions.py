@@ -3,7 +3,7 @@
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.parse import unquote, urlsplit
 
 import pyarrow as pa
@@ -18,8 +18,6 @@ _CHECKPOINT_COLUMNS = [
 ]
 # Later times do not fit 64 bits as microseconds.
 _TIME_MS_MAX = (1 << 63) // 1000
-
-_Value = TypeVar("_Value")
 
 
 class DeletionVector(NamedTuple):
@@ -72,7 +70,7 @@ def parse(name: str, contents: bytes) -> Actions:
     return actions
 
 
-def required(body: Mapping[str, Any], name: str, kind: type[_Value]) -> _Value:
+def required[Value](body: Mapping[str, Any], name: str, kind: type[Value]) -> Value:
     value = body[name]
     if type(value) is not kind or value == "":
         raise ValueError(f"its log has an invalid {name}")

@@ -82,7 +82,9 @@ def _conform(stored: pa.Array, shape: Shape) -> pa.Array:
         lists = stored.cast(pa.list_(stored.type.value_field))
         return pa.ListArray.from_arrays(_offsets(lists), _conform(lists.values, shape["array"]))
     if "map" in shape:
-        return pa.MapArray.from_arrays(_offsets(stored), *map(_conform, stored.values.flatten(), shape["map"]))
+        return pa.MapArray.from_arrays(
+            _offsets(stored), *map(_conform, stored.values.flatten(), shape["map"], strict=True)
+        )
     if wanted == _VARIANT:
         stored = getattr(stored, "storage", stored)
         if "typed_value" in (field.name for field in stored.type):
@@ -104,5 +106,5 @@ def _type(shape: Shape) -> pa.DataType:
     if "array" in shape:
         return pa.list_(_type(shape["array"]))
     if "map" in shape:
-        return pa.map_(*map(_type, shape["map"]))
+        return pa.map_(*map(_type, shape["map"], strict=True))
     return _VARIANT if shape["primitive"] == "variant" else arrow_type(shape["primitive"])

@@ -66,7 +66,7 @@ class Erasure:
     def columns(self, spec: GroupSpec) -> list[str]:
         return [*dict.fromkeys(name for key in self.held(spec) for name in key.columns), *ROW_COLUMNS]
 
-    def matches(self, spec: GroupSpec, rows: pa.Table) -> "np.ndarray[Any, Any]":
+    def matches(self, spec: GroupSpec, rows: pa.Table) -> np.ndarray[Any, Any]:
         """For each row, whether it is erased.
 
         An event survives only if it is newer than the erasure and arrived after it.
@@ -76,7 +76,7 @@ class Erasure:
             erased[self._positions(spec, key, rows)] = True
         return erased
 
-    def _positions(self, spec: GroupSpec, key: HeldKey, rows: pa.Table) -> "np.ndarray[Any, Any]":
+    def _positions(self, spec: GroupSpec, key: HeldKey, rows: pa.Table) -> np.ndarray[Any, Any]:
         rows = rows.select([*key.columns, *ROW_COLUMNS]).rename_columns([*self._types, *ROW_COLUMNS])
         rows = rows.append_column("_row", pa.array(np.arange(len(rows))))
         for at, (name, kind) in enumerate(self._types.items()):

@@ -119,7 +119,7 @@ class _Undecided:
     def columns(self, spec: GroupSpec) -> list[str]:
         return self._matcher.columns(spec)
 
-    def matches(self, spec: GroupSpec, rows: pa.Table) -> "np.ndarray[Any, Any]":
+    def matches(self, spec: GroupSpec, rows: pa.Table) -> np.ndarray[Any, Any]:
         if (matches := self._matcher.matches(spec, rows)).any():
             raise Conflict(f"the history of {spec.name} cannot be read: {undecided_reason(self._entities)}")
         return matches
@@ -135,7 +135,7 @@ class _BlockedKeys:
     def columns(self, spec: GroupSpec) -> list[str]:
         return [*spec.keys, "_event_time", "_arrival_time", "_order"]
 
-    def matches(self, spec: GroupSpec, rows: pa.Table) -> "np.ndarray[Any, Any]":
+    def matches(self, spec: GroupSpec, rows: pa.Table) -> np.ndarray[Any, Any]:
         # An event that arrived before the erasure is erased even if it is dated later.
         times = np.minimum(rows["_event_time"].cast(pa.int64()).to_numpy(), arrival_us(self._state, rows))
         keys = rows.select([*spec.keys, "_order"]).append_column("_event_time", pa.array(times, TIME))

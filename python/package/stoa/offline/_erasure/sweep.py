@@ -50,7 +50,7 @@ class ListedKeys:
     def columns(self, spec: GroupSpec) -> list[str]:
         return [*dict.fromkeys(name for _, key in self._held(spec) for name in key.columns), *ROW_COLUMNS, "_order"]
 
-    def matches(self, spec: GroupSpec, rows: pa.Table) -> "np.ndarray[Any, Any]":
+    def matches(self, spec: GroupSpec, rows: pa.Table) -> np.ndarray[Any, Any]:
         erased = np.zeros(len(rows), bool)
         for keys, key in self._held(spec):
             present = np.arange(len(rows))

@@ -34,7 +34,7 @@ class Columns:
         self.values_of: set[str] = set()
         """The stored features whose values have been handed out."""
 
-    def __getitem__(self, name: str) -> "Column":
+    def __getitem__(self, name: str) -> Column:
         if not isinstance(name, str) or name not in self._types:
             raise InvalidInput(f"{self._rows.view['name']} has no column {name!r}; it has {', '.join(self._types)}")
         sql, declared = f'"{name}"' if name in _KEYWORDS else name, self._types[name]
@@ -105,7 +105,7 @@ class Column:
     kind: Kind
     fill: float | str | None = None
 
-    def imputed(self, value: float | str) -> "Column":
+    def imputed(self, value: float | str) -> Column:
         kind = "float" if isinstance(value, float) else self.kind
         fill = float(value) if kind == "float" else value
         return replace(self, sql=f"coalesce({self.sql}, {literal(fill)})", kind=kind, fill=fill)

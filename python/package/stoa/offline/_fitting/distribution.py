@@ -19,7 +19,7 @@ class Distribution:
     nulls: int
 
     @staticmethod
-    def of(values: pa.Array, counts: pa.Array) -> "Distribution":
+    def of(values: pa.Array, counts: pa.Array) -> Distribution:
         """Converts values as expressions do, and adds up the counts of equal ones."""
         if pa.types.is_decimal(values.type):
             # Arrow's direct conversion does not always give the nearest float.
@@ -33,7 +33,7 @@ class Distribution:
         totals = present["count_sum"].to_numpy()
         return Distribution(present["value"].to_numpy(), totals, int(rows["count"].to_numpy().sum() - totals.sum()))
 
-    def filled(self, value: float | str) -> "Distribution":
+    def filled(self, value: float | str) -> Distribution:
         """The distribution after the nulls are replaced."""
         if not self.nulls:
             return self

@@ -50,7 +50,7 @@ class Options:
     """The length of the period if there is no `start`. Default: all that is retained."""
 
     @staticmethod
-    def recent(start: Time, end: Time, model: str | None, progress: Progress = True) -> "Options":
+    def recent(start: Time, end: Time, model: str | None, progress: Progress = True) -> Options:
         """For samples, which a gap only makes smaller."""
         return Options(start, end, model, accept_gaps=True, progress=progress, span_us=_DAY_US)
 

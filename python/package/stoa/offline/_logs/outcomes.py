@@ -144,7 +144,7 @@ class _OutcomeJoin:
             given = pa.scalar(value)
             # A column without any value has no type.
             return given if pa.types.is_null(kind) else given.cast(kind)
-        except (pa.ArrowException, TypeError, OverflowError):
+        except pa.ArrowException, TypeError, OverflowError:
             raise InvalidInput(f"the default of {name} is {value!r:.60}, but the column has the type {kind}") from None
 
 

@@ -20,7 +20,7 @@ class Selection:
     backdated: list[tuple[Span, int]] = field(default_factory=list)
     """See `Segments.backdated`."""
 
-    def for_labels(self, first_us: int, last_us: int | None) -> "Selection":
+    def for_labels(self, first_us: int, last_us: int | None) -> Selection:
         periods = [one for one in self.periods if one.overlaps(first_us, last_us)]
         return Selection(periods, [(span, era_us) for span, era_us in self.backdated if era_us > periods[0].era_us])
 

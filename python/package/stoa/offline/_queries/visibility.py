@@ -35,7 +35,7 @@ class Visibility:
         strictly_before: bool = False,
         delay: Any = None,
         current_values: Any = False,
-    ) -> "Visibility":
+    ) -> Visibility:
         """Parses the options of `View.training_set`. Different ways to write the same options give equal results."""
         current = _current_groups(view, current_values)
         return Visibility(bool(as_served), bool(strictly_before), _delays_us(view, delay, current), current)

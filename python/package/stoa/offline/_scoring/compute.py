@@ -68,5 +68,5 @@ def _list_keys(
         stored, schema = query.run(engine, view, pins, at_us, visibility), pa.schema(query.fields.values())
         parts = engine.read(f"SELECT {', '.join(query.fields)} FROM {stored}", batch_rows(schema.types))
         return SpooledRows(
-            schema, (pa.table([*map(_cast, part.columns, schema.types)], schema=schema) for part in parts)
+            schema, (pa.table([*map(_cast, part.columns, schema.types, strict=True)], schema=schema) for part in parts)
         )

@@ -35,7 +35,7 @@ class ScoringReport:
     @staticmethod
     def of(
         view: str, at_us: int, keys_from: list[str], joined: TrainingReport, gaps: dict[str, list[HistoryGap]]
-    ) -> "ScoringReport":
+    ) -> ScoringReport:
         return ScoringReport(view, pa.scalar(at_us, TIME).as_py(), keys_from, joined.rows, joined.missing, gaps)
 
     def __str__(self) -> str:

@@ -27,7 +27,7 @@ def recorded_addresses(storage: Storage) -> set[str]:
     try:
         found = json.loads(storage.read(_PATH))
         return set(found["addresses"]) if found["format"] == _FORMAT else set()
-    except (FileNotFoundError, KeyError, TypeError, ValueError):
+    except FileNotFoundError, KeyError, TypeError, ValueError:
         return set()
 
 

@@ -42,7 +42,7 @@ class BackfillPart:
     """A failure that a retry of the task would repeat."""
     checks: list[CheckResult] = field(default_factory=list)
 
-    def count(self, read: "WriteReport | BackfillPart") -> None:
+    def count(self, read: WriteReport | BackfillPart) -> None:
         """Accounts for the rows that follow those read so far."""
         self.bad += [BadRow(self.rows_read + bad.row, bad.reason) for bad in read.bad]
         self.rows_read += read.rows_read
@@ -85,7 +85,7 @@ class BackfillToken:
             return BackfillPart(index, error=error)
 
     @contextmanager
-    def writer(self, native: _native.Group, index: int, meter: Meter, total: int = 0) -> Iterator["PartWriter"]:
+    def writer(self, native: _native.Group, index: int, meter: Meter, total: int = 0) -> Iterator[PartWriter]:
         """An exception in the block deletes the part's files."""
         files = FileWriter(self.storage, self.spec.schema, self.erasures, "zstd", self.prefix)
         try:

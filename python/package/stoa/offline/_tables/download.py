@@ -23,7 +23,7 @@ ReadRange = Callable[[str, int, int], bytes]
 """Takes a path, and the offsets of the first byte and of the one after the last."""
 
 
-def download(read: ReadRange, files: Sequence[DataFile], columns: Collection[str]) -> Generator[IO[bytes], None, None]:
+def download(read: ReadRange, files: Sequence[DataFile], columns: Collection[str]) -> Generator[IO[bytes]]:
     """A temporary copy of each file, valid until the next. A large one has holes in place of the other columns."""
     copiers, requests = ThreadPoolExecutor(_FILES_AHEAD_MAX), ThreadPoolExecutor(_REQUESTS_MAX)
     ahead: deque[tuple[int, Future[IO[bytes]]]] = deque()

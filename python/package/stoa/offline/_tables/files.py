@@ -114,7 +114,7 @@ class FileWriter:
         self._open: dict[str, _OpenFile] = {}
         self._written: list[DataFile] = []
 
-    def __enter__(self) -> "FileWriter":
+    def __enter__(self) -> FileWriter:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:

@@ -74,7 +74,7 @@ def flush_if_live(link: Link, table: Table, meter: Meter) -> Table:
     name = table.spec.name
     try:
         status = statuses_of(link, [name])[name]
-    except (InvalidInput, NotFound):
+    except InvalidInput, NotFound:
         return table
     if not _belongs_to(link, table, status):
         return table

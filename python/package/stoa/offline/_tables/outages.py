@@ -34,7 +34,7 @@ class Outage(NamedTuple):
         """From the next switch or refill on, `Segments.as_served` knows what was served."""
         return min((at_us for at_us in _ends_us(state) if at_us > self.unserved_us), default=END_US)
 
-    def not_before(self, start_us: int) -> "Outage":
+    def not_before(self, start_us: int) -> Outage:
         """Moves an outage that began with its table to the time at which that table continues another."""
         return Outage(start_us, start_us) if self.unserved_us == _FIRST_US else self
 

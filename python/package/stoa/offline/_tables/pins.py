@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from .files import DataFile
 from .schema import decode_supplied
@@ -11,7 +10,6 @@ from .table import Table
 
 _UNBOUNDED = (-(1 << 63), 1 << 63)
 _ATTEMPTS_MAX = 5
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True)
@@ -26,7 +24,7 @@ class Pin:
     """Whether a delete hides older events by event time for ever, as in the named training sets of earlier releases."""
 
     @staticmethod
-    def of(table: Table) -> "Pin":
+    def of(table: Table) -> Pin:
         return Pin(table, table.state.order, tuple(backfill.block for backfill in table.state.backfills))
 
     def lost_files(self) -> bool:
@@ -50,7 +48,7 @@ class FeatureSet:
     """For each value of `_supplied`, whether it includes them."""
 
 
-def retry_lost_files(pins: Mapping[str, Pin], read: Callable[[], _Result]) -> _Result:
+def retry_lost_files[Result](pins: Mapping[str, Pin], read: Callable[[], Result]) -> Result:
     """If compaction or an erasure removes a file meanwhile, the pins' tables are refreshed and `read` runs again."""
     for _ in range(_ATTEMPTS_MAX - 1):
         try:

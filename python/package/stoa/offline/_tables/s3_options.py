@@ -40,7 +40,7 @@ def _read_profile(name: str) -> dict[str, str]:
     for path in paths:
         try:
             parser.read(path, encoding="utf-8")
-        except (configparser.Error, UnicodeError):
+        except configparser.Error, UnicodeError:
             # The parser's message quotes the line, which may hold a secret.
             raise InvalidInput(f"{path} is not a valid AWS configuration file") from None
     if not (sections := [parser[title] for title in (f"profile {name}", name) if title in parser]):

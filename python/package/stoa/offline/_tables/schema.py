@@ -124,18 +124,18 @@ class GroupSpec:
         self.logged_columns = [(name, self.features[at]) for name, at in definition.get("logged_columns", ())]
         """In a log: each name and alias of a feature that can hold keys."""
 
-    def with_aggregates_of(self, archived: "GroupSpec") -> "GroupSpec":
+    def with_aggregates_of(self, archived: GroupSpec) -> GroupSpec:
         """A grant hides aggregates and their inputs. `archived` is the same definition from the history table."""
         if self.aggregates or not archived.aggregates:
             return self
         parts = [part for part in archived.definition if part.startswith(("features", "aggregates", "event_id"))]
         return GroupSpec(self.definition | {part: archived.definition[part] for part in parts})
 
-    def with_definition(self, definition: Mapping[str, Any]) -> "GroupSpec":
+    def with_definition(self, definition: Mapping[str, Any]) -> GroupSpec:
         """Another definition for the same table."""
         return GroupSpec(definition, self.stored_columns)
 
-    def extends(self, older: "GroupSpec") -> bool:
+    def extends(self, older: GroupSpec) -> bool:
         """Whether schema changes can have led from that definition to this one."""
         ours, theirs = ([one.identity for one in spec.features] for spec in (self, older))
         return self.id == older.id and self.schema_version >= older.schema_version and ours[: len(theirs)] == theirs
@@ -194,7 +194,7 @@ def _features_of(features: Iterable[Mapping[str, Any]]) -> list[FeatureSpec]:
     ]
 
 
-def rows_of(spec: GroupSpec, chunk: "tuple[list[int], _native.NamedBuffers]", source: Source) -> pa.Table:
+def rows_of(spec: GroupSpec, chunk: tuple[list[int], _native.NamedBuffers], source: Source) -> pa.Table:
     """The rows of a native chunk, for `FileWriter.write`. Only the supplied features have columns."""
     positions, buffers = chunk
     rows = pa.Table.from_batches([record_batch(buffers)])

@@ -2,7 +2,7 @@
 
 import json
 from dataclasses import dataclass, field, replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, get_args
 
 from ...errors import StoaError
@@ -234,14 +234,14 @@ class State:
         """Whether a file belongs to a `Fill`, which may have been abandoned. It then has no other rows."""
         return bool(file.bounds.get("_order", (0,))[0] > self.order)
 
-    def with_definition(self, definition: dict[str, Any]) -> "State":
+    def with_definition(self, definition: dict[str, Any]) -> State:
         """Adopts a definition, unless another writer has already committed a newer one."""
         if definition["schema_version"] < self.group["schema_version"]:
             return self
         columns = self.columns and self.spec.with_definition(definition).stored_columns
         return replace(self, group=definition, columns=columns)
 
-    def with_last_switch(self, **changes: Any) -> "State":
+    def with_last_switch(self, **changes: Any) -> State:
         return replace(self, switches=(*self.switches[:-1], replace(self.switches[-1], **changes)))
 
     def to_json(self) -> bytes:
@@ -265,7 +265,7 @@ class State:
         return json.dumps(fields, default=vars).encode()
 
     @staticmethod
-    def from_json(data: bytes) -> "State":
+    def from_json(data: bytes) -> State:
         fields = json.loads(data)
         if (found := fields.pop("format")) > FORMAT:
             raise StoaError(f"the history has format {found}, and this release supports {FORMAT}; upgrade stoa")
@@ -309,4 +309,4 @@ def first_order_of(block: int) -> int:
 
 
 def format_time(time_us: int) -> str:
-    return f"{datetime(1970, 1, 1, tzinfo=timezone.utc) + timedelta(microseconds=time_us):%Y-%m-%d %H:%M:%S} UTC"
+    return f"{datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=time_us):%Y-%m-%d %H:%M:%S} UTC"

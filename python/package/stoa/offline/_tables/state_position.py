@@ -27,6 +27,6 @@ def decode_position(fields: dict[str, Any]) -> dict[str, Any]:
 def _portable(position: str) -> str:
     try:
         return without_timeline(bytes.fromhex(position)).hex()
-    except (InvalidInput, ValueError):
+    except InvalidInput, ValueError:
         # The archiver reports a damaged position. Readers do not need it.
         return position

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 from urllib.parse import unquote
 
 import pyarrow as pa
@@ -32,7 +32,6 @@ _COPY_BYTES = 8 << 20
 # Credentials are renewed by this machine's clock, which may be behind the server's.
 _RENEWAL_PAUSE_S = 1.0
 
-_Result = TypeVar("_Result")
 RangeReader = Callable[[str, int, int], bytes]
 """Takes a path, a start and an end."""
 
@@ -68,10 +67,10 @@ class Storage:
         """Another process uses its own credentials."""
         return Storage, (self.uri,)
 
-    def child(self, path: str) -> "Storage":
+    def child(self, path: str) -> Storage:
         return Storage(self.uri_of(path))
 
-    def parent(self) -> "Storage":
+    def parent(self) -> Storage:
         return Storage(self.uri.rpartition("/")[0] or "/")
 
     def uri_of(self, path: str) -> str:
@@ -92,14 +91,14 @@ class Storage:
         """Reports storage failures as `Unavailable`. `FileNotFoundError` passes through."""
         try:
             yield
-        except (FileNotFoundError, InterruptedError, StoaError):
+        except FileNotFoundError, InterruptedError, StoaError:
             raise
         except (OSError, DeltaError) as error:
             # deltalake formats the causes as a colored tree.
             causes = re.sub(r"\s*\n\s*(\x1b\[\d+m)?↳(\x1b\[\d+m)?", ":", str(error).strip())
             raise Unavailable(f"cannot access {self.uri}: {causes}") from error
 
-    def renewing(self, call: Callable[[], _Result]) -> _Result:
+    def renewing[Result](self, call: Callable[[], Result]) -> Result:
         """Repeats a call once if its credentials had expired. deltalake uses them until their last instant."""
         try:
             return call()

@@ -40,7 +40,7 @@ class Matcher(Protocol):
     def columns(self, spec: GroupSpec) -> list[str]:
         """The columns that `matches` needs."""
 
-    def matches(self, spec: GroupSpec, rows: pa.Table) -> "np.ndarray[Any, Any]":
+    def matches(self, spec: GroupSpec, rows: pa.Table) -> np.ndarray[Any, Any]:
         """For each row, whether it is erased."""
 
 
@@ -60,7 +60,7 @@ class Table:
         self.refresh()
 
     @staticmethod
-    def create(storage: Storage, state: State) -> "Table":
+    def create(storage: Storage, state: State) -> Table:
         """Creates an empty table. If there is one already, returns that instead."""
         number = _number_after(0)
         with storage.errors():
@@ -89,7 +89,7 @@ class Table:
         with self.storage.errors():
             try:
                 delta, number = self.storage.renewing(self._load)
-            except (TableNotFoundError, FileNotFoundError):
+            except TableNotFoundError, FileNotFoundError:
                 raise NotFound(f"there is no history table at {self.storage}") from None
             if number is None:
                 raise StoaError(f"{self.storage} is a Delta Lake table that Stoa did not create")
@@ -143,7 +143,7 @@ class Table:
         found = [orders for file in files for orders in known[file.path] if orders]
         return pa.concat_tables(found) if found else None
 
-    def _is_hidden(self, rows: pa.Table) -> "np.ndarray[Any, Any]":
+    def _is_hidden(self, rows: pa.Table) -> np.ndarray[Any, Any]:
         assert self.hidden
         matches = self.hidden.matches(self.spec, rows)
         self.has_hidden_rows |= bool(matches.any())

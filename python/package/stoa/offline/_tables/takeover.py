@@ -25,7 +25,7 @@ class Takeover:
     confirmed_us: int
 
     @staticmethod
-    def of(status: Mapping[str, Any]) -> "Takeover | None":
+    def of(status: Mapping[str, Any]) -> Takeover | None:
         return Takeover(**found) if (found := status.get("takeover")) else None
 
     def names(self, state: State, cluster: str, generation: int) -> bool:

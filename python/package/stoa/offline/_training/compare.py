@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -40,7 +40,7 @@ EXAMPLES_PER_CAUSE = 3
 _TIMEOUT_S = 30.0
 # A sum of floats depends on the order of its terms.
 _TOLERANCE = 1e-9
-_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 CAUSES = {
     "backfill": "the history has a backfilled event that is not online; run `stoa history refill`",

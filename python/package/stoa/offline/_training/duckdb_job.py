@@ -89,7 +89,7 @@ class DuckDBJob:
             return not self._engine.fetch(
                 f"SELECT 1 FROM {old} a POSITIONAL JOIN {new} b WHERE a.r IS DISTINCT FROM b.r LIMIT 1"
             )
-        except (duckdb.BinderException, duckdb.ConversionException):
+        except duckdb.BinderException, duckdb.ConversionException:
             return False
         finally:
             given.unlink()

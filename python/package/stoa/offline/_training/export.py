@@ -81,7 +81,7 @@ def extension_columns(schema: pa.Schema) -> PandasColumns:
 def _is_extension(dtype: str) -> bool:
     try:
         return isinstance(pd.api.types.pandas_dtype(dtype), pd.api.extensions.ExtensionDtype)
-    except (TypeError, ValueError, NotImplementedError):
+    except TypeError, ValueError, NotImplementedError:
         # pandas cannot read back every name that it writes, such as those of nested Arrow types.
         return False
 

@@ -22,11 +22,11 @@ class LabelSource:
     group: str
     entity: str
     keys: list[str]
-    outcomes: "LabelSource | None" = None
+    outcomes: LabelSource | None = None
     """For a log: the source of the outcomes that it was joined with."""
 
     @staticmethod
-    def of(labels: Any, view: Mapping[str, Any]) -> "LabelSource | None":
+    def of(labels: Any, view: Mapping[str, Any]) -> LabelSource | None:
         """None if the view's own records cover the entity."""
         report = _report_of(labels)
         if report is None or any(group["entity"] == report.entity for group in view["groups"]):

@@ -69,7 +69,7 @@ class LabelTable:
     last_us: int
 
     @staticmethod
-    def of(engine: Engine, relation: str) -> "LabelTable":
+    def of(engine: Engine, relation: str) -> LabelTable:
         [(rows, first, last)] = engine.fetch(f"SELECT count(*), min(_time), max(_time) FROM {relation} l")
         return LabelTable(relation, rows, first or 0, last or 0)
 
@@ -272,7 +272,7 @@ def features_of(view: Mapping[str, Any]) -> dict[str, FeatureSpec]:
 class _Chosen(NamedTuple):
     """The rows and aggregates that the labels take from one role."""
 
-    source: "_Source"
+    source: _Source
     rows: list[tuple[FeatureSet, str]]
     """For each set of features, a relation with the `_row` of labels and the columns of the rows that they take."""
     aggregates: tuple[str, list[int]] | None

@@ -7,7 +7,7 @@ import warnings
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from ... import _native
@@ -72,9 +72,7 @@ class Recipe:
     source: LabelSource | None = None
 
     @staticmethod
-    def of(
-        view: dict[str, Any], time: str, visibility: Visibility, pins: Mapping[str, Pin], joined: Joined
-    ) -> "Recipe":
+    def of(view: dict[str, Any], time: str, visibility: Visibility, pins: Mapping[str, Pin], joined: Joined) -> Recipe:
         tables = {
             name: PinnedTable(table.id, pin.order, list(pin.blocks), table.state.erasures, table.state.retained_from_us)
             for name, pin in pins.items()
@@ -85,7 +83,7 @@ class Recipe:
         return Recipe(cluster, view, time, visibility, tables, joined.checksum, joined.report.rows, [])
 
     @staticmethod
-    def read(saved: SavedTrainingSet) -> "Recipe":
+    def read(saved: SavedTrainingSet) -> Recipe:
         try:
             fields = json.loads(saved.storage.read(RECIPE))
         except FileNotFoundError:
@@ -189,7 +187,7 @@ def _records(link: Link, view: str | None = None, near: str | None = None) -> li
         records, missing = link.connection().all_training_sets()
         for message in missing:
             warnings.warn(message, stacklevel=4)
-    epoch = datetime(1970, 1, 1, tzinfo=timezone.utc)
+    epoch = datetime(1970, 1, 1, tzinfo=UTC)
     return [
         SavedTrainingSet(
             one["name"],

@@ -19,7 +19,7 @@ class RepeatedKeys:
         self._engine, self._labels, self._keys, self.distinct = engine, labels, keys, distinct
 
     @staticmethod
-    def find(engine: Engine, labels: str, keys: Sequence[str]) -> "RepeatedKeys | None":
+    def find(engine: Engine, labels: str, keys: Sequence[str]) -> RepeatedKeys | None:
         """None if too few keys are repeated."""
         names = ", ".join(["_time", *keys])
         distinct = engine.store(

@@ -23,7 +23,7 @@ class Role(NamedTuple):
     round: int
 
     @staticmethod
-    def of(column: Column) -> "Role":
+    def of(column: Column) -> Role:
         return Role(column["group"], tuple(column["keys"]), tuple(column.get("links", ())), column.get("round", 0))
 
     def key_values(self, view: Mapping[str, Any], links: Mapping[str, str]) -> list[str]:

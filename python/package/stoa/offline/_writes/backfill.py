@@ -14,7 +14,7 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, Unpack, cast
 
 from ... import _native
 from ..._client import Client
@@ -42,9 +42,6 @@ from .._tables.segments import END_US, START_US, Span
 from .._tables.state import BLOCK_ROWS, Backfill, State, first_order_of
 from .._tables.table import CommitConflict, Table
 from .conversion import CommandLineResult, CompletedBefore, convert_file
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 # How far in the future an event time may be. The limit is the same as for online writes.
 _FUTURE_US_MAX = 300 * 10**6
@@ -405,7 +402,7 @@ class Attempt:
         self._committed = paths
         try:
             self.table.update(publish, total.files)
-        except (Conflict, CompletedBefore):
+        except Conflict, CompletedBefore:
             self._committed = set()
             raise
         self._may_have_strays = stored != paths

@@ -82,7 +82,7 @@ def inherit(
         attempt.remedy = lambda found: f"If it has all events since then, inherit the others with {found.before}"
         try:
             return combined([_Copy(table, attempt, converter, before_sql(before)).run(native, meter)], options)
-        except (FileNotFoundError, Unavailable):
+        except FileNotFoundError, Unavailable:
             _check_erasures(table)
             raise
 

@@ -1,7 +1,7 @@
 """Applies the check of connectors/load/src/reinserts.rs to offline-only feature groups, using their history."""
 
 from contextlib import closing
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 from ...errors import InvalidInput
 from .._engines.duckdb import DuckDB, background_memory
@@ -46,7 +46,7 @@ def check_reinserts(table: Table, spec: GroupSpec, changes: list[DataFile]) -> N
                 PARTITION BY {keys} ORDER BY _event_time, {segments.write_order()}, _order) IS NULL
             LIMIT 1""")
     for key, *times in hidden:
-        removed, older = (datetime.fromtimestamp(0, timezone.utc) + timedelta(microseconds=us) for us in times)
+        removed, older = (datetime.fromtimestamp(0, UTC) + timedelta(microseconds=us) for us in times)
         raise HiddenReinsert(
             f"{spec.name}: key {key} was removed as of {removed} and is in the table with the older event time "
             f"{older}, so the changes were not applied. Give such rows a current event time, or load the table once "
