@@ -27,7 +27,7 @@ def draw(path: Path, record: Record, figures: Figures, errors: Mapping[str, Sequ
     matplotlib.rcParams.update(STYLE)
     start, end = record.span
     edges = np.linspace(start, end, 1 + min(SLOTS_MAX, (end - start) // SLOT_MIN))
-    slots, seconds = [Span(*pair) for pair in pairwise(edges)], (edges[1] - edges[0]) / SECOND
+    slots, seconds = [Span(*pair) for pair in pairwise(map(int, edges))], (edges[1] - edges[0]) / SECOND
     minutes = ((edges[:-1] + edges[1:]) / 2 - start) / MINUTE
     figure = Figure(figsize=(10, 6), layout="constrained")
     figure.suptitle(f"A sales day with {record.shop.customers:,} customers")

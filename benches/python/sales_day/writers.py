@@ -66,8 +66,9 @@ class Orders(Writer):
         with self._lock:
             if customer in self._closed_accounts:
                 return
-            values = len(self._orders), now(), customer, product[0], shop.brand(product)[0], random.integers(1, 500)
-            self._orders.append(dict(zip(ORDER.names or (), map(int, values), strict=True)))
+            drawn = map(int, (product[0], shop.brand(product)[0], random.integers(1, 500)))
+            values = len(self._orders), now(), customer, *drawn
+            self._orders.append(dict(zip(ORDER.names or (), values, strict=True)))
             self._send(self._orders[-1])
             if random.random() < DUPLICATE_SHARE:
                 self._send(self._orders[-1 - random.integers(min(len(self._orders), DUPLICATE_DISTANCE_MAX))])

@@ -81,7 +81,7 @@ def convert(name: str, values: Any, kind: str, first_row: int = 0) -> pa.Array:
     if missing.all():
         return pa.nulls(len(column), type_of(kind))
     rows = np.flatnonzero(~missing)
-    keys = _convert_present(column.take(rows), kind, lambda at, why: refuse(rows[at], why))
+    keys = _convert_present(column.take(rows), kind, lambda at, why: refuse(int(rows[at]), why))
     return keys.take(pa.array(np.cumsum(~missing) - 1, mask=missing))
 
 
