@@ -6,7 +6,7 @@
 FROM docker.io/library/rust:1.100-bookworm AS rust
 
 # The same Python and C library as the final image, with compilers.
-FROM docker.io/library/python:3.11-bookworm AS build
+FROM docker.io/library/python:3.14-bookworm AS build
 COPY --from=rust /usr/local/cargo /usr/local/cargo
 COPY --from=rust /usr/local/rustup /usr/local/rustup
 ENV CARGO_HOME=/usr/local/cargo RUSTUP_HOME=/usr/local/rustup CARGO_TARGET_DIR=/target PATH=/usr/local/cargo/bin:$PATH
@@ -19,7 +19,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
 FROM scratch AS packages
 COPY --from=build /src/target/packages /
 
-FROM docker.io/library/python:3.11-slim-bookworm AS runtime
+FROM docker.io/library/python:3.14-slim-bookworm AS runtime
 # The native `stoa` replaces the Python package's launcher.
 RUN --mount=type=bind,from=packages,target=/mnt \
     pip install --no-cache-dir --only-binary :all: --constraint /mnt/constraints.txt \

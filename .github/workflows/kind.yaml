@@ -26,10 +26,12 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update
-          apt-get install --yes --no-install-recommends buildah default-jdk-headless maven python3-venv
+          apt-get install --yes --no-install-recommends buildah
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - name: Install Python, Java, Maven and Node.js
+        run: .ci/toolchains /usr/local
       - name: Build the release and the workload
         run: |
           deploy/packaging/release compile assemble image
@@ -63,6 +65,9 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - name: Install kubectl and Helm
         run: deploy/e2e.sh --prepare
       - uses: helm/kind-action@v1

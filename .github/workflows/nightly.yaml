@@ -48,10 +48,12 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update
-          apt-get install --yes --no-install-recommends python3-venv redis-server
+          apt-get install --yes --no-install-recommends redis-server
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - name: Install Python, Java, Maven and Node.js
+        run: .ci/toolchains /usr/local
       - name: Install nightly Rust
         if: matrix.part == 'memory'
         run: rustup toolchain install nightly --profile minimal --component rust-src

@@ -32,7 +32,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - name: Install Rust
         run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       - name: Build the wheel

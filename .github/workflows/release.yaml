@@ -33,10 +33,12 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           apt-get update
-          apt-get install --yes --no-install-recommends buildah default-jdk-headless iproute2 maven procps python3-venv
+          apt-get install --yes --no-install-recommends buildah iproute2 procps
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - name: Install Python, Java, Maven and Node.js
+        run: .ci/toolchains /usr/local
       - name: Build and verify
         run: deploy/packaging/release
         env:

@@ -20,11 +20,13 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - name: Install tools
-        run: |
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          apt-get update
-          apt-get install --yes --no-install-recommends default-jdk-headless maven npm python3-venv
+      - name: Trust the checkout
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Install Python, Java, Maven and Node.js
+        run: .ci/toolchains /usr/local
       - name: Build the site
         run: docs/site/build --rustdoc
       - uses: actions/upload-artifact@v6
