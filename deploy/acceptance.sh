@@ -20,7 +20,7 @@ Environment:
   KUBECONFIG             As for kubectl
   STOA_WORKLOAD_PROGRAM  The controller's example `workload`, which must run in the image [default: a release build]
 
-Needs Python 3.11 or later, kubectl and Helm.
+Needs Python 3.14 or later, kubectl and Helm.
 END
 }
 

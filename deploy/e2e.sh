@@ -22,7 +22,7 @@ Environment:
   STOA_TEST_RELEASED_V13   The `stoa` of commit 636266f1 [default: built from Git history]
   STOA_OLD_CONTROLLER      The controller that runs with it [default: STOA_CONTROLLER_PROGRAM]
 
-Needs Linux, root, Python 3.11 or later, iproute2, util-linux, OpenSSL, and micromamba to install the tools.
+Needs Linux, root, Python 3.14 or later, iproute2, util-linux, OpenSSL, and micromamba to install the tools.
 END
 }
 
