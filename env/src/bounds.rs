@@ -104,7 +104,7 @@ impl Gauge {
     #[must_use = "dropping the reservation releases it"]
     pub fn try_reserve(&self, amount: u64) -> Option<Reservation<'_>> {
         let fits = |value: u64| value.checked_add(amount).filter(|total| *total <= self.watermark.bound);
-        let before = self.value.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits).ok()?;
+        let before = self.value.try_update(Ordering::Relaxed, Ordering::Relaxed, fits).ok()?;
         self.observe(before + amount);
         Some(Reservation { gauge: self, counted: amount })
     }

@@ -14,7 +14,6 @@ use crate::load::{Observed, Options, Outcome};
 
 /// Converts a frame like `Group.write`. Calls `start` with its fingerprint and row count, then `emit` with each batch.
 #[pyfunction]
-#[expect(clippy::result_large_err, reason = "returned once per frame")]
 pub fn convert_frame(
     group: &Group,
     batch: &Bound<'_, PyAny>,

@@ -44,6 +44,8 @@ mod unserved;
 mod values;
 mod view;
 
+use stoa_features as _;
+
 #[pyo3::pymodule]
 mod _native {
     use pyo3::prelude::*;

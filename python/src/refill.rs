@@ -76,7 +76,6 @@ impl EventWriter {
     }
 
     /// Returns false if a write has failed; `finish` then says why. See [`Events`] for the arguments.
-    #[expect(clippy::result_large_err, reason = "returned once per frame")]
     fn write(
         &mut self,
         batch: &Bound<'_, PyAny>,

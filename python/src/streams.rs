@@ -87,7 +87,7 @@ impl Changes {
 
     /// There is nowhere to resume from until a snapshot is complete.
     fn current(&self) -> Option<&ChangePosition> {
-        Some(self.changes.position()).filter(|_| !self.changes.is_in_snapshot())
+        (!self.changes.is_in_snapshot()).then(|| self.changes.position())
     }
 }
 

@@ -55,7 +55,7 @@ impl Attacker {
         let chain =
             CertificateDer::pem_file_iter(file(&format!("client-{PRINCIPAL}.pem")))?.collect::<Result<_, _>>()?;
         let key = PrivateKeyDer::from_pem_file(file(&format!("client-{PRINCIPAL}.key")))?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(stoa_env::transport::quic::web_provider());
         let mut tls = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_root_certificates(roots)

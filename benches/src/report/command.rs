@@ -40,7 +40,7 @@ mod tests {
         Report { day: "2026-11-27".into(), ..Report::default() }.save(&file).unwrap();
         let out = dir.path().join("out.html");
         let command = ReportCommand { file, html: Some(out.clone()) };
-        command.run().unwrap();
+        assert_eq!(command.run().unwrap(), ExitCode::SUCCESS);
         assert!(std::fs::read_to_string(out).unwrap().contains("Figures of 2026-11-27"));
         let missing = ReportCommand { file: dir.path().join("none.json"), ..command };
         assert!(format!("{:#}", missing.run().unwrap_err()).contains("none.json"));

@@ -52,7 +52,8 @@ impl SmokeCommand {
 async fn smoke(cores: &Cores, without_redis: bool) -> anyhow::Result<()> {
     let store = StoreBench { rows: ROWS, reads: 100, repetitions: 1, json: true };
     store.run().map_err(anyhow::Error::msg)?;
-    LoadBench { rows: ROWS, repetitions: 1, dir: None, json: true }.run()?;
+    let load = LoadBench { rows: ROWS, repetitions: 1, dir: None, json: true };
+    anyhow::ensure!(load.run()? == ExitCode::SUCCESS, "the load benchmark failed");
     let sizes = Sizes {
         rows: ROWS,
         seconds: TIME.as_secs(),

@@ -78,7 +78,7 @@ impl<T: Transport> Client<T> {
             _ => estimate,
         };
         let (Ok(last) | Err(last)) =
-            clock.last_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(after(last)));
+            clock.last_us.try_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(after(last)));
         after(last)
     }
 

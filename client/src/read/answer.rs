@@ -510,7 +510,7 @@ impl<'a> Column<'a> {
     /// The items of a FixedArray of Float32.
     pub fn f32_array(&self, row: usize) -> Option<impl ExactSizeIterator<Item = f32> + 'a> {
         let bytes = self.value_of(row, |ty| matches!(ty, FeatureType::FixedArray { .. }))?;
-        Some(bytes.chunks_exact(4).map(|b| f32::from_le_bytes(b.try_into().expect("chunks of four"))))
+        Some(bytes.as_chunks().0.iter().map(|b| f32::from_le_bytes(*b)))
     }
 
     /// An owned copy of the value, or `Null` if there is none.

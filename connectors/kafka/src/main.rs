@@ -38,6 +38,7 @@ mod worker;
 use std::io::Write;
 use std::process::ExitCode;
 
+use stoa_features as _;
 use stoa_protocol::escape;
 
 use crate::cluster::Cluster;

@@ -108,7 +108,6 @@ impl<'a> Conversion<'a> {
     ///
     /// # Errors
     /// [`LoadFailure::File`] or [`LoadFailure::BadRows`]. The caller must then discard the batches.
-    #[expect(clippy::result_large_err, reason = "returned once per input")]
     pub fn run(
         &self,
         progress: &dyn Progress,

@@ -29,7 +29,6 @@ impl JobOutcome {
     ///
     /// # Errors
     /// Its failure.
-    #[expect(clippy::result_large_err, reason = "returned once per load")]
     pub fn single(mut self) -> Result<(LoadReport, JobReport), LoadFailure> {
         let job = self.result.map_err(|(_, failure)| failure)?;
         Ok((self.written.remove(0).0, job))

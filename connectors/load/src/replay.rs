@@ -63,7 +63,6 @@ impl<T: Transport> Replay<T> {
     ///
     /// # Errors
     /// [`LoadFailure::File`], or [`LoadFailure::BadRows`] if the feature group cannot store a value.
-    #[expect(clippy::result_large_err, reason = "returned once per frame")]
     pub fn batches_of(&self, events: Events<'_>) -> Result<Vec<ReadyBatch>, LoadFailure> {
         let Events { frame, features, mut sequences, op } = events;
         assert_eq!(frame.rows(), sequences.len() as u64, "one sequence for each row");

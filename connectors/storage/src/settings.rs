@@ -69,6 +69,7 @@ impl Settings {
     /// A client that makes one attempt per request.
     pub fn client(&self, bucket: &str) -> Result<AmazonS3, String> {
         self.check_headers()?;
+        #[allow(deprecated, reason = "rustls deprecates ring for its lack of post-quantum key exchange")]
         let _already_installed = rustls::crypto::ring::default_provider().install_default();
         // Not every compatible server has bulk deletes.
         let mut builder = AmazonS3Builder::new().with_client_options(self.options()?).with_disable_bulk_delete(true);

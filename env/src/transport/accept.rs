@@ -363,7 +363,7 @@ impl<H: Handler> Acceptor<H> {
 
     async fn serve_request(self: Arc<Self>, state: Arc<ConnectionState>, mut reply: Reply, mut recv: RecvStream) {
         let limit = self.options.frame_bytes_max;
-        let budget = Some(&self.gauges.client_requests).filter(|_| state.is_client());
+        let budget = state.is_client().then_some(&self.gauges.client_requests);
         let large = LargeRequests { quota: &state.large_requests, bytes: budget };
         let read = read_message(&mut recv, limit, Some(large));
         let request = match tokio::time::timeout(self.options.request_within, read).await {

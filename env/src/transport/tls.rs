@@ -65,7 +65,7 @@ pub fn provider() -> CryptoProvider {
 }
 
 /// All of ring's algorithms, for connections to servers outside the cluster.
-#[allow(deprecated, reason = "later versions of rustls say so because ring has no post-quantum key exchange")]
+#[allow(deprecated, reason = "rustls deprecates ring for its lack of post-quantum key exchange")]
 pub fn web_provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }

@@ -252,7 +252,7 @@ fn private(pem: &str) -> rustls::pki_types::PrivateKeyDer<'static> {
 
 /// Accepts QUIC connections with the given server certificate, and never responds.
 fn raw_server(_ca: &Ca, cert: &str, key: &str) -> SocketAddr {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(stoa_env::transport::quic::web_provider());
     let mut tls = rustls::ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
@@ -284,7 +284,7 @@ async fn raw_connection(ca: &Ca, cert: &str, key: &str, addr: SocketAddr) -> (qu
 fn raw_tls(ca: &Ca, cert: &str, key: &str) -> rustls::ClientConfig {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(der(&ca.pem).remove(0)).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(stoa_env::transport::quic::web_provider());
     let mut tls = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()

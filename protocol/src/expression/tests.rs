@@ -226,7 +226,7 @@ fn evaluate_rows(expression: &str, texts: &[&str]) -> (Vec<Option<Vec<u8>>>, usi
 fn load<'a>(texts: &'a [&'a str]) -> impl Fn(Source) -> Vector<'a> {
     move |source| match source {
         Source::Stored(0) => Vector::Int(vec![Some(2); texts.len()]),
-        _ => Vector::Bytes(texts.iter().map(|text| Some(text.as_bytes()).filter(|_| !text.is_empty())).collect()),
+        _ => Vector::Bytes(texts.iter().map(|text| (!text.is_empty()).then_some(text.as_bytes())).collect()),
     }
 }
 

@@ -397,8 +397,8 @@ fn variable_part(
 ) -> Result<(Range<usize>, Range<usize>), DecodeError> {
     let ends = part(input, (rows + 1) * 4)?;
     let mut last = 0;
-    for (at, chunk) in all[ends.clone()].chunks_exact(4).enumerate() {
-        let end = u32::from_le_bytes(chunk.try_into().expect("chunks of four")) as usize;
+    for (at, chunk) in all[ends.clone()].as_chunks().0.iter().enumerate() {
+        let end = u32::from_le_bytes(*chunk) as usize;
         if end < last || (at == 0 && end != 0) {
             return Err(DecodeError::invalid("an offset in a batch", end, "ascending offsets starting at 0"));
         }

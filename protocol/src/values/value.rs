@@ -150,7 +150,7 @@ impl Value {
             }
             T::Binary => Self::Binary(bytes.to_vec()),
             T::FixedArray { .. } => {
-                Self::FixedArray(bytes.chunks_exact(4).map(|b| f32::from_le_bytes(fixed(b))).collect())
+                Self::FixedArray(bytes.as_chunks().0.iter().map(|b| f32::from_le_bytes(*b)).collect())
             }
             T::Array(item) => Self::Array(
                 array_items(item, bytes)

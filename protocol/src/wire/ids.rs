@@ -29,28 +29,44 @@ macro_rules! id {
 
 id!(
     /// Identifies a node, a process that hosts replicas. IDs start at 1.
-    NodeId, u64);
+    NodeId,
+    u64
+);
 id!(
     /// Identifies a partition, and the Raft group that replicates it.
-    PartitionId, u64);
+    PartitionId,
+    u64
+);
 id!(
     /// Identifies a replica. The ID is unique in the cluster, and a rebuilt replica gets a new one.
-    ReplicaId, u64);
+    ReplicaId,
+    u64
+);
 id!(
     /// Identifies a partition set, which maps ranges of key hashes to partitions.
-    PartitionSetId, u64);
+    PartitionSetId,
+    u64
+);
 id!(
     /// Identifies one version of a feature group.
-    FeatureGroupId, u64);
+    FeatureGroupId,
+    u64
+);
 id!(
     /// Identifies one version of a feature view.
-    ViewId, u64);
+    ViewId,
+    u64
+);
 id!(
     /// The metadata version. It increases with every change to the catalog or the cluster map.
-    MapVersion, u64);
+    MapVersion,
+    u64
+);
 id!(
     /// An index in the Raft log of one partition.
-    LogIndex, u64);
+    LogIndex,
+    u64
+);
 
 /// Identifies a cluster. It is chosen at random when the cluster is created, and displayed as 32 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]

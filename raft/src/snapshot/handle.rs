@@ -149,7 +149,7 @@ struct MapPermit;
 impl MapPermit {
     fn take() -> Option<Self> {
         let permit = |count: usize| (count < MAPPED_MAX).then_some(count + 1);
-        MAPPED.fetch_update(Ordering::Relaxed, Ordering::Relaxed, permit).ok().map(|_| Self)
+        MAPPED.try_update(Ordering::Relaxed, Ordering::Relaxed, permit).ok().map(|_| Self)
     }
 }
 

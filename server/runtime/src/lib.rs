@@ -28,6 +28,8 @@ mod process;
 pub mod statistics;
 mod web;
 
+use stoa_features as _;
+
 pub use compat::{local_cluster, survey};
 pub use local::port;
 pub use stoa_definitions as definitions;

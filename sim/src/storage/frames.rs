@@ -252,9 +252,9 @@ fn members(bytes: &[u8]) -> Option<Members> {
     let configs = count(0).map(|_| u32_at(bytes, 0))??;
     let mut members = Members::default();
     for _ in 0..configs {
-        members.configs.push(count(8)?.chunks_exact(8).map(number).collect());
+        members.configs.push(count(8)?.chunks(8).map(number).collect());
     }
-    members.nodes = count(16)?.chunks_exact(16).map(|pair| (number(&pair[..8]), number(&pair[8..]))).collect();
+    members.nodes = count(16)?.chunks(16).map(|pair| (number(&pair[..8]), number(&pair[8..]))).collect();
     Some(members)
 }
 

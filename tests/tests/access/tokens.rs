@@ -10,6 +10,7 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::Value;
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
+use stoa_env::transport::quic::web_provider;
 use stoa_tests::command::{Finished, run};
 use stoa_tests::wait::{LIMIT, until};
 
@@ -36,8 +37,12 @@ fn serve(file: PathBuf, ca: &Path) -> anyhow::Result<u16> {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     std::fs::write(ca, made.cert.pem())?;
     let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-    let tls =
-        Arc::new(ServerConfig::builder().with_no_client_auth().with_single_cert(vec![made.cert.der().clone()], key)?);
+    let tls = Arc::new(
+        ServerConfig::builder_with_provider(Arc::new(web_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_single_cert(vec![made.cert.der().clone()], key)?,
+    );
     let answer = move |socket: TcpStream| {
         let mut stream = StreamOwned::new(ServerConnection::new(tls.clone())?, socket);
         BufReader::new(&mut stream).lines().map_while(Result::ok).find(String::is_empty).context("a request")?;

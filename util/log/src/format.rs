@@ -102,7 +102,8 @@ mod tests {
     fn a_panic_is_one_json_line() {
         // The panic hook is global, so the test runs itself again in a child process.
         if std::env::var_os("STOA_TEST_PANIC").is_some() {
-            crate::run(crate::Style::Server { is_handled_panic: || false }, "warn", || panic!("two\n\"lines\""));
+            let _ =
+                crate::run(crate::Style::Server { is_handled_panic: || false }, "warn", || panic!("two\n\"lines\""));
         }
         let output = std::process::Command::new(std::env::current_exe().unwrap())
             .args(["a_panic_is_one_json_line", "--nocapture"])

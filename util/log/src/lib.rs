@@ -99,7 +99,7 @@ mod tests {
     fn users_text_cannot_control_the_terminal_or_forge_a_line() {
         const TEXT: &str = "a\x1b[2J\r\u{9b}\u{202e}\nERROR forged";
         if std::env::var_os("STOA_TEST_TEXT").is_some() {
-            run(Style::Worker, "info", || {
+            let _ = run(Style::Worker, "info", || {
                 tracing::error_span!("source", name = %TEXT).in_scope(|| tracing::info!(value = %TEXT, "{TEXT}"));
                 anyhow::bail!(TEXT)
             });
@@ -128,7 +128,7 @@ mod tests {
         // The subscriber is global, so the test runs itself again in a child process.
         if let Ok(style) = std::env::var("STOA_TEST_STYLE") {
             let style = if style == "worker" { Style::Worker } else { Style::Server { is_handled_panic: || false } };
-            run(style, "info", || {
+            let _ = run(style, "info", || {
                 tracing::error_span!("orders").in_scope(|| tracing::info!(topic = "orders", "orders"));
                 Ok(0)
             });

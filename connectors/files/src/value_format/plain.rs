@@ -142,7 +142,7 @@ fn parse_hex(text: &str) -> Option<Vec<u8>> {
     let digits = text.chars().filter(|c| !(is_uuid && *c == '-'));
     let digits: Option<Vec<u8>> = digits.map(|c| c.to_digit(16).map(|digit| digit as u8)).collect();
     let digits = digits.filter(|digits| digits.len().is_multiple_of(2))?;
-    Some(digits.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect())
+    Some(digits.as_chunks().0.iter().map(|[high, low]| high << 4 | low).collect())
 }
 
 fn item_of(item: ItemType, json: &Json) -> Option<Value> {

@@ -50,7 +50,7 @@ impl Authority {
         let key = PrivateKeyDer::from_pem_slice(get("tls.key")?).context("tls.key has no unencrypted PEM key")?;
         let (_, certificate) = x509_parser::parse_x509_certificate(&der).context("tls.crt is malformed")?;
         ensure!(certificate.is_ca(), "tls.crt is not a CA certificate; in cert-manager, set isCA: true");
-        let pair = CertifiedKey::from_der(vec![der.clone()], key, &rustls::crypto::ring::default_provider())
+        let pair = CertifiedKey::from_der(vec![der.clone()], key, &stoa_env::transport::quic::web_provider())
             .context("tls.key does not belong to tls.crt, or is not an RSA, P-256, P-384 or Ed25519 key")?;
         let schemes = [
             (SignatureScheme::ECDSA_NISTP256_SHA256, &rcgen::PKCS_ECDSA_P256_SHA256),

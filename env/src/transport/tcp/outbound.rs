@@ -128,7 +128,7 @@ impl OutboundConnection {
     /// Keeps a temporary connection open for a call. False if it has just expired.
     pub(super) fn claim(&self) -> bool {
         let reset = |ticks| (ticks < UNUSED_TICKS_MAX).then_some(0);
-        self.unused_ticks.as_ref().is_none_or(|ticks| ticks.fetch_update(Relaxed, Relaxed, reset).is_ok())
+        self.unused_ticks.as_ref().is_none_or(|ticks| ticks.try_update(Relaxed, Relaxed, reset).is_ok())
     }
 
     pub(super) fn close(&self) {

@@ -145,7 +145,8 @@ impl Checker {
 
     /// As [`Self::check_batch`], but returns `None` soon after the interrupt is set.
     pub fn check_batch_until(&self, batch: &RowBatch, interrupt: &Interrupt) -> Option<CheckReport<'_>> {
-        Some(self.check_batch_while(batch, &|| !interrupt.is_set())).filter(|_| !interrupt.is_set())
+        let report = self.check_batch_while(batch, &|| !interrupt.is_set());
+        (!interrupt.is_set()).then_some(report)
     }
 
     fn check_batch_while(&self, batch: &RowBatch, may_continue: &dyn Fn() -> bool) -> CheckReport<'_> {

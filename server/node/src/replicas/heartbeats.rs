@@ -129,7 +129,7 @@ impl Tally {
 pub(crate) async fn send_heartbeats(replicas: Arc<Replicas>) {
     let mut sent = JoinSet::new();
     let (mut last_list, mut last, mut last_position) = (None, Tally::default(), None);
-    for number in 0_u64.. {
+    for number in 0..=u64::MAX {
         while let Some(ended) = sent.try_join_next() {
             ended.unwrap_or_else(|error: tokio::task::JoinError| std::panic::resume_unwind(error.into_panic()));
         }

@@ -26,29 +26,31 @@ pub(super) fn expand(text: &str, lookup: Lookup<'_>) -> Result<String, String> {
     for event in Parser::new_from_str(&text) {
         let (event, span) = event.map_err(|error| error.to_string())?;
         let is_key = expects_key.last() == Some(&Some(true));
-        if matches!(event, Event::Scalar(..) | Event::Alias(_) | Event::MappingStart(..) | Event::SequenceStart(..))
-            && let Some(Some(next)) = expects_key.last_mut()
+        if matches!(
+            event,
+            Event::Scalar { .. } | Event::Alias { .. } | Event::MappingStart { .. } | Event::SequenceStart { .. }
+        ) && let Some(Some(next)) = expects_key.last_mut()
         {
             *next = !*next;
         }
         match event {
-            Event::MappingStart(..) => expects_key.push(Some(true)),
-            Event::SequenceStart(..) => expects_key.push(None),
-            Event::MappingEnd | Event::SequenceEnd => drop(expects_key.pop()),
-            Event::Scalar(masked, style, ..) => {
+            Event::MappingStart { .. } => expects_key.push(Some(true)),
+            Event::SequenceStart { .. } => expects_key.push(None),
+            Event::MappingEnd { .. } | Event::SequenceEnd { .. } => drop(expects_key.pop()),
+            Event::Scalar { value: masked, style, .. } => {
                 let scalar = masked.replace(OPEN, "{").replace(CLOSE, "}");
                 let at_line = |message: &str| format!("line {}: {message}", span.start.line());
                 let value = substitute(&scalar, lookup).map_err(|message| at_line(&message))?;
                 if value == masked {
                     continue;
                 }
-                if is_key || matches!(style, ScalarStyle::Literal | ScalarStyle::Folded) {
+                if is_key || matches!(style, ScalarStyle::Literal { .. } | ScalarStyle::Folded { .. }) {
                     return Err(at_line("variables are not allowed in keys or in block scalars (`|`, `>`)"));
                 }
                 let range = span.byte_range().expect("string input has byte offsets");
                 output += &text[copied..range.start];
                 copied = range.end;
-                if value.is_empty() && style == ScalarStyle::Plain {
+                if value.is_empty() && matches!(style, ScalarStyle::Plain { .. }) {
                     output += "null";
                 } else {
                     // Escaped line breaks add nothing to the value.

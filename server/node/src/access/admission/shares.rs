@@ -90,7 +90,7 @@ impl Shares {
             let free = capacity.checked_sub(total + amount)?;
             (before + amount <= HELD_PER_FREE * free).then_some(total + amount)
         };
-        if must_yield || self.total.amount.fetch_update(SeqCst, SeqCst, add).is_err() {
+        if must_yield || self.total.amount.try_update(SeqCst, SeqCst, add).is_err() {
             holding.amount.fetch_sub(amount, SeqCst);
             return None;
         }
