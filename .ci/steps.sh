@@ -41,7 +41,8 @@ python_with() {
 }
 
 # `use_target TARGET` selects a toolchain that compiles for the target. If the installed one lacks its standard library,
-# that is conda-forge's, or rustup adds the library where there is no micromamba.
+# that is conda-forge's, or rustup adds the library where there is no micromamba. conda-forge's compiler is older than
+# `rust-version`, so pass `--ignore-rust-version` to Cargo.
 use_target() {
   local prefix=$repository/target/cross-rust
   has_library() { [ -d "$(rustc --print target-libdir --target "$1")" ]; }

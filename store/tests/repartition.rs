@@ -24,7 +24,7 @@ use crate::layers;
 const KEYS: u8 = 8;
 /// The number of features in the first and the last schema.
 const FEATURES: (usize, usize) = (3, 6);
-#[expect(clippy::single_range_in_vec_init, reason = "a list of key ranges")]
+#[allow(clippy::single_range_in_vec_init, reason = "a list of key ranges")]
 const WHOLE: [RangeInclusive<u64>; 1] = [0..=u64::MAX];
 const HALVES: [RangeInclusive<u64>; 2] = [0..=u64::MAX / 2, u64::MAX / 2 + 1..=u64::MAX];
 

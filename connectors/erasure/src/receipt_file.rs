@@ -20,7 +20,7 @@ pub struct ReceiptFile {
 impl ReceiptFile {
     /// The default path is `erasure-TIME.json` in the current directory.
     pub fn create(path: Option<&Path>) -> anyhow::Result<Self> {
-        let directory = path.and_then(Path::parent).filter(|path| !path.is_empty()).unwrap_or(".".as_ref());
+        let directory = path.and_then(Path::parent).filter(|path| !path.as_os_str().is_empty()).unwrap_or(".".as_ref());
         let draft = NamedTempFile::new_in(directory);
         let draft = draft.with_context(|| format!("cannot write a receipt in {}", directory.display()))?;
         ensure!(!path.is_some_and(Path::is_dir), "--receipt must name a file");

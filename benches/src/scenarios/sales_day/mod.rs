@@ -34,6 +34,6 @@ impl SalesDay {
             .env("STOA_BENCH_PROGRAM", std::env::current_exe()?)
             .env("STOA_BENCH_MACHINE", machine::describe(&Cores::of_this_process()?).to_string())
             .exec();
-        Err(anyhow::Error::new(error).context("starting Python; set STOA_PYTHON to version 3.11 or later"))
+        Err(anyhow::Error::new(error).context("starting Python; set STOA_PYTHON to version 3.14 or later"))
     }
 }

@@ -99,7 +99,7 @@ fn job_process(job: &serde_json::Value) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-/// Python would otherwise import modules from the current directory. Version 3.10 ignores the variable.
+/// Python would otherwise import modules from the current directory.
 fn interpreter() -> Command {
     let mut command = Command::new(python());
     command.env("PYTHONSAFEPATH", "1");
