@@ -23,7 +23,7 @@ RESULTS = -1
 
 # A task holds a few copies of one chunk in memory.
 _CHUNK_BYTES = 32 << 20
-# Spark 3.5 passes 10,000 rows at a time to Python, whatever their size.
+# Spark can be set to pass 10,000 rows at a time to Python, whatever their size.
 _PIECE_BYTES = 4 << 10
 
 Checksums = NDArray[np.uint64]

@@ -1,19 +1,12 @@
 """The Spark engine. It needs no Delta connector. Only on-demand features need Python workers."""
 
-import json
 import re
 import uuid
-from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import date
 from typing import Any
 
 import pyarrow as pa
-import pyspark
-from pyspark.sql import functions
 
-from ..._keys import is_a
-from ...errors import InvalidInput
 from .._tables.files import DataFile
 from .._tables.storage import Storage
 from .._tables.table import Table
@@ -24,7 +17,6 @@ _TYPES |= {"date32[day]": "DATE", "timestamp[us, tz=UTC]": "TIMESTAMP"}
 # These override the session's settings: a missing or damaged file is an error, and dates are in the proleptic Gregorian
 # calendar.
 _READ_OPTIONS = {"ignoreMissingFiles": "false", "ignoreCorruptFiles": "false", "datetimeRebaseMode": "CORRECTED"}
-IS_SPARK_3 = pyspark.__version__.startswith("3.")
 
 
 class Spark:
@@ -33,8 +25,6 @@ class Spark:
     in_row_order = ""
 
     def __init__(self, session: Any) -> None:
-        if IS_SPARK_3 and is_a(session, "pyspark.sql.connect.session", "SparkSession"):
-            raise InvalidInput("history on Spark Connect needs Spark 4; with Spark 3.5, use a classic session")
         self.session = session
         self._views: dict[str, Any] = {}
 
@@ -63,14 +53,7 @@ class Spark:
         return without_orders(self, scan, table.hidden_orders(files))
 
     def constant(self, rows: pa.Table) -> str:
-        schema = self._schema(rows.schema)
-        if IS_SPARK_3:
-            # Spark accepts no Arrow tables here, and would need Python workers for a list of rows.
-            text = functions.lit(json.dumps(rows.to_pylist(), default=_json_value))
-            parsed = functions.from_json(text, f"ARRAY<STRUCT<{schema}>>", {"mode": "FAILFAST"})
-            frame = self.session.range(1, numPartitions=1).select(functions.inline(parsed))
-        else:
-            frame = self.session.createDataFrame(rows, schema)
+        frame = self.session.createDataFrame(rows, self._schema(rows.schema))
         return self.register(frame.hint("broadcast"))
 
     def store(self, query: str, share: float = 0.0) -> str:
@@ -141,9 +124,3 @@ def spark_type(kind: pa.DataType) -> str:
     if pa.types.is_decimal(kind):
         return f"DECIMAL({kind.precision}, {kind.scale})"
     return _TYPES.get(str(kind), str(kind).upper())
-
-
-def _json_value(value: object) -> str:
-    if isinstance(value, bytes):
-        return b64encode(value).decode()
-    return value.isoformat() if isinstance(value, date) else str(value)
