@@ -106,6 +106,9 @@ impl<'de> Visitor<'de> for ContentVisitor {
     fn visit_i128<E: Error>(self, v: i128) -> Result<Content, E> {
         Ok(Content::Integer(v))
     }
+    fn visit_u128<E: Error>(self, v: u128) -> Result<Content, E> {
+        Ok(i128::try_from(v).map_or(Content::Float(v as f64), Content::Integer))
+    }
     fn visit_f64<E: Error>(self, v: f64) -> Result<Content, E> {
         Ok(Content::Float(v))
     }
@@ -131,6 +134,11 @@ impl<'de> Visitor<'de> for ContentVisitor {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_integer_beyond_i128_is_a_float() {
+        assert_eq!(Node::parse(&format!("2{:038}", 0), 10, 100).unwrap().content, Content::Float(2e38));
+    }
 
     #[test]
     fn every_part_knows_its_line() {

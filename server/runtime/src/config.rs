@@ -534,11 +534,10 @@ impl Config {
     }
 
     fn parse(text: &str, base: &Path, path: &Path) -> Result<(Self, AddedConfig), ConfigError> {
-        let options = serde_saphyr::options! { with_snippet: false };
         let malformed = |message| ConfigError::Yaml { path: path.to_owned(), message };
         let text = variables::expand(text, &|name| std::env::var(name)).map_err(malformed)?;
-        let file: ConfigFile =
-            serde_saphyr::from_str_with_options(&text, options).map_err(|error| malformed(error.to_string()))?;
+        let file: ConfigFile = serde_saphyr::from_str_with_options(&text, variables::yaml_options())
+            .map_err(|error| malformed(error.to_string()))?;
         let invalid = |problem| ConfigError::Invalid { path: path.to_owned(), problem };
         let scaling = file.scaling().map_err(malformed)?;
         let added = AddedConfig {

@@ -14,6 +14,11 @@ const CLOSE: char = '\u{FDD1}';
 
 type Lookup<'a> = &'a dyn Fn(&str) -> Result<String, VarError>;
 
+/// The options for parsing an expanded document, in which a number or a boolean may be quoted.
+pub(super) fn yaml_options() -> serde_saphyr::Options {
+    serde_saphyr::options! { with_snippet: false, coerce_quoted_scalars: true }
+}
+
 /// Returns the document with all references expanded, or a message that names the line at fault.
 pub(super) fn expand(text: &str, lookup: Lookup<'_>) -> Result<String, String> {
     if !text.contains("${") {
@@ -139,7 +144,7 @@ mod tests {
     /// Parses a document in an environment whose only variable is `V`.
     fn parse<T: DeserializeOwned>(text: &str, value: &str) -> Result<T, String> {
         let text = expand(text, &|name| if name == "V" { Ok(value.into()) } else { Err(VarError::NotPresent) })?;
-        serde_saphyr::from_str(&text).map_err(|error| error.to_string())
+        serde_saphyr::from_str_with_options(&text, yaml_options()).map_err(|error| error.to_string())
     }
 
     #[test]
