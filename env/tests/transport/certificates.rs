@@ -12,7 +12,7 @@ fn authority(name: &str, days: i64, parent: Option<&Ca>) -> Ca {
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_micros(in_days(days).0 as u64);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = match parent {
         Some(parent) => params.signed_by(&key, &parent.issuer),
         None => params.self_signed(&key),

@@ -114,12 +114,16 @@ pub struct LocalCerts {
     pub clients: BTreeMap<String, CertFiles>,
 }
 
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 /// Creates a CA that is valid for ten years from `now`.
 ///
 /// # Errors
 /// [`CertsError::Signing`] if the system's random number generator fails.
 pub fn issue_ca(now: WallTime) -> Result<Issued, CertsError> {
-    sign_ca(&KeyPair::generate()?, now)
+    sign_ca(&new_key()?, now)
 }
 
 /// Issues a certificate for `node`, valid for one year from `now`.
@@ -127,7 +131,7 @@ pub fn issue_ca(now: WallTime) -> Result<Issued, CertsError> {
 /// # Errors
 /// [`CertsError::Signing`] if `ca` is not a certificate and key.
 pub fn issue_node(ca: &Issued, node: u64, now: WallTime) -> Result<Issued, CertsError> {
-    sign_leaf(ca, &Subject::Node(node), &KeyPair::generate()?, now)
+    sign_leaf(ca, &Subject::Node(node), &new_key()?, now)
 }
 
 /// Issues a certificate for the client `principal`, valid for one year from `now`.
@@ -135,7 +139,7 @@ pub fn issue_node(ca: &Issued, node: u64, now: WallTime) -> Result<Issued, Certs
 /// # Errors
 /// [`CertsError::BadPrincipal`]; [`CertsError::Signing`] if `ca` is not a certificate and key.
 pub fn issue_client(ca: &Issued, principal: &str, now: WallTime) -> Result<Issued, CertsError> {
-    sign_leaf(ca, &Subject::client(principal)?, &KeyPair::generate()?, now)
+    sign_leaf(ca, &Subject::client(principal)?, &new_key()?, now)
 }
 
 /// Creates any missing certificates in `dir` for the CA, `node_id` and `principals`. Existing files are validated and
@@ -326,7 +330,7 @@ impl Directory<'_> {
                 reason: format!("invalid private key ({error})"),
             });
         }
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let name = path.file_name().expect("the path was joined from a name").to_string_lossy();
         self.put(&name, &key.serialize_pem(), 0o600)?;
         Ok(key)

@@ -38,7 +38,10 @@ pub struct Authority {
 
 impl Authority {
     pub fn generate(now: i64) -> anyhow::Result<Data> {
-        let (mut params, key) = (params(&format!("Stoa CA {now}"), &[], now, CA_VALIDITY)?, KeyPair::generate()?);
+        let (mut params, key) = (
+            params(&format!("Stoa CA {now}"), &[], now, CA_VALIDITY)?,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        );
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         Ok(Data::from([("tls.crt".into(), params.self_signed(&key)?.pem()), ("tls.key".into(), key.serialize_pem())]))
@@ -88,7 +91,10 @@ impl Authority {
 
     /// Returns a certificate and its key, after checking them as a node would.
     pub fn issue(&self, subject: &Subject, now: i64, validity: Seconds) -> anyhow::Result<[String; 2]> {
-        let (mut params, key) = (params(&subject.common_name, &subject.hosts, now, validity)?, KeyPair::generate()?);
+        let (mut params, key) = (
+            params(&subject.common_name, &subject.hosts, now, validity)?,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+        );
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         params.extended_key_usages.extend(subject.is_server.then_some(ExtendedKeyUsagePurpose::ServerAuth));
