@@ -129,8 +129,9 @@ def _center_and_scale(encoder: StandardScale | MinMaxScale | RobustScale, column
 def _quantile_edges(column: Column, count: int) -> list[float]:
     shares = np.linspace(0, 100, _count("count", count, 2, TABLE_VALUES_MAX) + 1) / 100
     found = column.values("pass edges=")
-    edges = np.array([_finite(column, found.cut_point(share)) for share in shares.tolist()])
-    return list(edges[np.ediff1d(edges, to_begin=np.inf) > _BUCKET_WIDTH_MIN][1:-1].tolist())
+    # The last bucket has no upper edge, so it may hold the largest value alone.
+    starts = np.array([_finite(column, found.cut_point(share)) for share in shares[:-1].tolist()])
+    return list(starts[np.ediff1d(starts, to_begin=np.inf) > _BUCKET_WIDTH_MIN][1:].tolist())
 
 
 def _categories(column: Column, given: Sequence[Any] | None) -> list[Any]:
