@@ -8,12 +8,8 @@ connect  The same behind a Spark Connect server, which is this file run as a pro
 import os
 import subprocess
 import sys
-import uuid
 from contextlib import contextmanager
 from pathlib import Path
-
-import pyarrow as pa
-import pyarrow.parquet as pq
 
 from ports import free_ports
 
@@ -51,21 +47,11 @@ def running_spark(kind, directory):
 def to_spark(spark, table):
     from pyspark.sql.pandas.types import from_arrow_schema
 
-    schema = from_arrow_schema(table.schema, prefer_timestamp_ntz=True)
-    if not spark.version.startswith("3."):
-        return spark.createDataFrame(table, schema)
-    path = Path(f"{uuid.uuid4().hex}.parquet").absolute()
-    pq.write_table(table, path, coerce_timestamps="us")
-    return spark.read.schema(schema).parquet(str(path))
+    return spark.createDataFrame(table, from_arrow_schema(table.schema, prefer_timestamp_ntz=True))
 
 
 def from_spark(frame):
-    if not frame.sparkSession.version.startswith("3."):
-        return frame.toArrow()
-    from pyspark.sql.pandas.types import to_arrow_schema
-
-    schema, batches = to_arrow_schema(frame.schema), frame._collect_as_arrow()
-    return pa.Table.from_batches(batches).cast(schema) if batches else schema.empty_table()
+    return frame.toArrow()
 
 
 def _start(kind, directory, settings):
@@ -81,7 +67,7 @@ def _start(kind, directory, settings):
         (directory / name).symlink_to(Path(pyspark.__file__).with_name(name))
     (directory / "events").mkdir()
     os.environ["SPARK_HOME"] = str(directory)
-    os.environ["SPARK_SCALA_VERSION"] = "2.12" if pyspark.__version__.startswith("3.") else "2.13"
+    os.environ["SPARK_SCALA_VERSION"] = "2.13"
     cluster = {
         "spark.eventLog.enabled": True,
         "spark.eventLog.compress": False,

@@ -31,7 +31,7 @@ class Issuer:
         """A claim that is None is left out."""
         claims = {"iss": self.url, "aud": "stoa", "sub": "1", "exp": time.time() + 600} | claims
         present = {name: value for name, value in claims.items() if value is not None}
-        return jwt.encode(present, self.key[1], "EdDSA", {"kid": self.key[0]})
+        return jwt.encode(present, jwt.Key.load(self.key[1], "EdDSA"), "EdDSA", {"kid": self.key[0]})
 
     def __call__(self, url: str, path: str, headers: Message, body: bytes) -> object:
         if path == "/keys":

@@ -47,7 +47,9 @@ def issuer(url, path, headers, body):
     assert headers["authorization"] == "Basic " + base64.b64encode(b"stoa:sesame").decode()
     assert base64.urlsafe_b64decode(form["code"] + "=") == hashlib.sha256(form["code_verifier"].encode()).digest()
     return {
-        "id_token": jwt.encode({"iss": url, "aud": "stoa", "sub": "anna", "exp": time.time() + 600}, SIGNER, "RS256")
+        "id_token": jwt.encode(
+            {"iss": url, "aud": "stoa", "sub": "anna", "exp": time.time() + 600}, jwt.Key.load(SIGNER, "RS256"), "RS256"
+        )
     }
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from enum import StrEnum
+from enum import Enum
 from html import escape
 from typing import TYPE_CHECKING, Any
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 _ROWS_SHOWN = 10
 
 
-class Status(StrEnum):
+class Status(str, Enum):  # noqa: UP042 (the bases are part of the released API)
     """The status of a value. Compares equal to its string form."""
 
     PRESENT = "present"
@@ -35,6 +35,9 @@ class Status(StrEnum):
     EXPIRED = "expired"
     STALE = "stale"
     UNAVAILABLE = "unavailable"
+
+    def __str__(self) -> str:
+        return self.value
 
 
 class Answer:

@@ -86,8 +86,7 @@ def is_a(value: object, module: str, name: str) -> bool:
 
 
 def is_spark_frame(value: object) -> bool:
-    # The two classes are unrelated before Spark 4.
-    return is_a(value, "pyspark.sql", "DataFrame") or is_a(value, "pyspark.sql.connect.dataframe", "DataFrame")
+    return is_a(value, "pyspark.sql", "DataFrame")
 
 
 def is_arrow_stream(value: object) -> bool:

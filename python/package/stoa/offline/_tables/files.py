@@ -206,7 +206,7 @@ def _by_month(parts: Sequence[pa.Table]) -> Iterator[tuple[str, pa.Table]]:
     if first == last:
         yield str(first), rows
         return
-    months = np.arange(first, last + 1)
+    months = np.arange(first, last + np.timedelta64(1, "M"))
     indices = (np.searchsorted(months.astype("datetime64[us]"), times, "right") - 1).astype(np.uint32)
     counts = np.bincount(indices)
     rows = rows.take(np.argsort(indices.astype(np.min_scalar_type(len(months))), kind="stable"))
