@@ -54,9 +54,9 @@ jobs:
           init-shell: none
       - name: Install Python, Java, Maven and Node.js
         run: .ci/toolchains /usr/local
-      - name: Install nightly Rust
+      - name: Install the source of the standard library, for AddressSanitizer
         if: matrix.part == 'memory'
-        run: rustup toolchain install nightly --profile minimal --component rust-src
+        run: rustup component add rust-src
       - name: Run the part
         run: .ci/nightly "$PART"
       - name: Keep the logs

@@ -5,7 +5,7 @@ use serde_saphyr::budget::BudgetBreach;
 
 use super::node::Node;
 
-/// The limits of one document with its aliases expanded. They are the parser's defaults.
+/// The limits of one document with its aliases expanded.
 const NODES_MAX: usize = 250_000;
 const SCALAR_BYTES_MAX: usize = 64 << 20;
 /// Ordinary YAML has at least this many bytes per node.
