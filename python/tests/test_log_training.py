@@ -5,6 +5,7 @@ import random
 import re
 import shlex
 import subprocess
+import sys
 import time
 import warnings
 from dataclasses import replace
@@ -336,7 +337,10 @@ def test_a_profile_keeps_no_input_or_derived_value_of_one_person(new_shop, monke
     items = [*range(100), *[77] * 100]
     labels = {"item": items, "address": ["secret" if item == 77 else "common" for item in items], "at": ago()}
     if engine == "spark":
-        labels = to_spark(request.getfixturevalue("spark"), pa.table(labels | {"at": [ago()] * len(items)}))
+        spark = request.getfixturevalue("spark")
+        if hasattr(spark, "sparkContext"):
+            monkeypatch.setattr(spark.sparkContext, "pythonExec", sys.executable)
+        labels = to_spark(spark, pa.table(labels | {"at": [ago()] * len(items)}))
     shop.view.training_set(labels, "at", name="private")
     assert "common" in profiles[0] and "secret" not in profiles[0] and "77.125" not in profiles[0]
 
