@@ -133,6 +133,31 @@ def test_a_member_that_was_down_purges_the_mirror_that_it_has_dropped(federation
     assert markers(member) == markers(home) == set()
 
 
+def test_a_member_erases_what_was_dated_ahead_and_keeps_what_came_later_through_a_recovery(
+    federation: tuple[Cluster, Cluster],
+) -> None:
+    home, member = federation
+    home.apply(project("shop", cluster="ranking"), CUSTOMER, *table("shop/people", features=WIDE))
+    member.reads("shop/people", {1: GONE})
+    mark(member, "shop/people", "ahead", key=1, age=-240)
+    # The member learns of an erasure over HTTP only from its home.
+    response = home.http("/v1/erasures", {"entity": "customer", "keys": {"customer_id": [1, 2]}})
+    assert response.status == 202
+    erasure = json.loads(response.body)["id"]
+
+    def has_deleted_rows() -> bool:
+        return erasure in (one["id"] for one in erasures(member)) and not online_waits(member)
+
+    until(has_deleted_rows)
+    member.write("shop/people", {2: 22})
+    member.lose(2, 3)
+    member.launch(bootstrap={"nodes": 0})
+    member.until_ok("recover", "--lost", "2,3", "--yes")
+    member.wait_until_healthy()
+    until(has_deleted_rows)
+    assert member.read("shop/people", [1, 2]) == [GONE, 22]
+
+
 def test_a_lost_erasure_clears_aggregates_that_have_later_events_in_its_hop(cluster: Cluster, backups: str) -> None:
     cluster.apply(project("shop"), CUSTOMER, *table("shop/sums", aggregates=SUMS))
     cluster.must("backup", backups, "--project=shop")

@@ -97,6 +97,14 @@ REGRESSIONS = {
         f"fit_and_retire:{GROUP} score_all:shop/carts log_requests:{GROUP}:archiver_down "
         "log_requests:shop/carts:forget fit_and_retire:shop/carts forget:1",
     ),
+    "new_rows_of_an_erased_key_in_a_recovered_member": (
+        "erasure history quorum",
+        "forget:2 write:shop/carts:low lose_quorum:ranking:current await_erasures train:shop/carts",
+    ),
+    "new_rows_of_an_erased_key_in_a_rebuilt_member": (
+        "erasure rebuilds",
+        "forget:2 write:shop/carts:low backup:ranking rebuild:ranking:restore await_erasures",
+    ),
     "deleted_data_directory": ("crashes", "delete_data_directory:home:1"),
     "history_after_promoting_a_mirror_that_was_once_restored": (
         "history loads mirrors moves rebuilds",

@@ -5,6 +5,7 @@
 //! metadata leader then deletes their rows.
 
 mod decisions;
+mod markers;
 mod status;
 
 use std::collections::BTreeSet;

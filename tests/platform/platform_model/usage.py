@@ -1,7 +1,10 @@
 """Actions of applications and of the teams that own the definitions."""
 
+import json
+
 import documents
 import stoa
+from waiting import poll
 
 from . import checks
 from .catalog import ACCESS, TOPIC, view_of
@@ -178,6 +181,19 @@ def forget(world: World, key: int, *options: str) -> None:
     history = ["--history", world.testbed.history] if "history" in world.model.themes else []
     world.must(world.home, "forget", "customer", f"customer_id={key}", "--yes", *history, *options)
     world.model.erased[key] = now()
+
+
+@action(theme="erasure", weight=0.5, when=lambda model: model.erased)
+def await_erasures(world: World) -> None:
+    """The home sends its pending erasures to a member that has lost them. Rows that were written since must stay."""
+
+    def unfinished() -> list[object]:
+        outputs = (world.must(cluster, "forget", "status", "--json") for cluster in world.clusters.values())
+        waits = (wait for output in outputs for of in json.loads(output)["erasures"] for wait in of["waiting_for"])
+        return [wait for wait in waits if wait["part"] in ("member", "online")]
+
+    if left := poll(unfinished, lambda left: not left, world.patience):
+        raise Violation(Invariant.HEALTH, f"erasures still wait for {left}")
 
 
 @action(CLUSTERS, theme="erasure", weight=0.5, when=lambda model, _: model.erased)

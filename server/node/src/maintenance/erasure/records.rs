@@ -68,6 +68,15 @@ impl Eraser {
         {
             Box::pin(self.erase((who.clone(), exclusions), Attempt { id: None, ..attempt })).await?;
         }
+        if let ErasureUpdate::Step((id, step)) = &update
+            && let Some(marker) = state.new_erasure_marker(*id, step)
+        {
+            match Box::pin(self.erase((who.clone(), marker), Attempt { id: None, ..attempt })).await {
+                // A full list must not keep the erasure from finishing.
+                Err(error) if error.code == ErrorCode::TooLarge => {}
+                added => _ = added?,
+            }
+        }
         let (action, details) = match &update {
             _ if state.cluster_version < QUALITY_VERSION => return self.propose_update(&who, update, attempt).await,
             ErasureUpdate::Begin(new) | ErasureUpdate::Adopt(new) => {

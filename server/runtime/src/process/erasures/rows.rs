@@ -30,6 +30,7 @@ pub(super) async fn delete(
     let list = &records[0].list;
     // Keys that were merged from another list have their final cutoffs.
     let unapplied = records.iter().filter(|of| of.progress.lease_us > 0 || of.progress.is_adopted);
+    let unapplied = unapplied.filter(|of| !state.has_erasure_marker(of));
     let unapplied_us = Vec::from_iter(unapplied.map(|record| record.request.erased_us));
     let (mut treatments, mut undecided, mut later) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     // A feature group that fails must not leave the rows of the others readable.
