@@ -24,6 +24,8 @@ pub use self::status::ErasureView;
 use crate::{ClusterMetadata, reject};
 
 const ABANDONED: &str = "the request stopped before all its keys were recorded; repeat it with the same keys";
+/// How the problem of a log that cannot be searched begins.
+const LOG_PROBLEM: &str = "the log";
 /// The most logs that a record names as problems.
 const UNSEARCHABLE_MAX: usize = 8;
 
@@ -213,8 +215,8 @@ impl ClusterMetadata {
         }
         for (log, remedy) in found.into_iter().take(UNSEARCHABLE_MAX) {
             let problem = format!(
-                "the log {log} has personal features whose key its view hides, so their rows cannot be found; {remedy} \
-                 and run `stoa forget untrack-history TABLE`"
+                "{LOG_PROBLEM} {log} has personal features whose key its view hides, so their rows cannot be found; \
+                 {remedy} and run `stoa forget untrack-history TABLE`"
             );
             if !problems.contains(&problem) {
                 problems.push(problem);

@@ -11,6 +11,7 @@ use stoa_protocol::erasure_status::{ErasureId, ErasureStep};
 use stoa_protocol::limits::EVENT_FUTURE_US_MAX;
 use stoa_protocol::versions::RECOVERY_VERSION;
 
+use super::LOG_PROBLEM;
 use crate::ClusterMetadata;
 
 /// How long after its home a caller may begin an erasure in a member.
@@ -22,15 +23,17 @@ impl ClusterMetadata {
         let record = self.erasure_log.get(id).filter(|_| self.cluster_version >= RECOVERY_VERSION)?;
         let ErasureRecord { list, request, progress } = record.as_ref();
         let is_done = *step == ErasureStep::RowsDeleted || *step == ErasureStep::Scanned(progress.ticket);
-        // An erasure with problems may lack keys.
-        if !is_done || request.entity.is_empty() || !request.problems.is_empty() || self.has_erasure_marker(record) {
+        let may_lack_keys = request.problems.iter().any(|problem| !problem.starts_with(LOG_PROBLEM));
+        if !is_done || request.entity.is_empty() || may_lack_keys || self.has_erasure_marker(record) {
             return None;
         }
         // The period must include the home's time, which is by another clock.
         let times_us =
             request.erased_us.saturating_sub(CALLER_US_MAX)..=request.erased_us.saturating_add(EVENT_FUTURE_US_MAX);
-        let marker = list.salt.exclusion(&self.marker_name(id)?, times_us);
-        Some(ErasureChange { list: list.clone(), erased: vec![marker], lifted: Vec::new() })
+        let marker = list.salt.exclusion(&self.marker_name(id)?, times_us.clone());
+        // Only 32 bits tell names apart, and the marker must not exempt an entity.
+        let collides = self.catalog.entities().any(|of| list.salt.exclusion(&of.name, times_us.clone()) == marker);
+        (!collides).then(|| ErasureChange { list: list.clone(), erased: vec![marker], lifted: Vec::new() })
     }
 
     /// Whether this cluster has deleted the rows of an erasure before. The list of that time may have another salt.

@@ -73,7 +73,9 @@ impl Eraser {
         {
             match Box::pin(self.erase((who.clone(), marker), Attempt { id: None, ..attempt })).await {
                 // A full list must not keep the erasure from finishing.
-                Err(error) if error.code == ErrorCode::TooLarge => {}
+                Err(error) if error.code == ErrorCode::TooLarge => {
+                    tracing::warn!(%id, %error, "after a recovery, this erasure may also erase newer rows of its keys");
+                }
                 added => _ = added?,
             }
         }

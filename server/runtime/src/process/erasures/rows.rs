@@ -1,7 +1,7 @@
 //! Deletes the online rows of erasures whose keys are listed: those that a caller left behind, and those that came from
 //! a restore, another cluster or an older client.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::Context;
@@ -30,8 +30,10 @@ pub(super) async fn delete(
     let list = &records[0].list;
     // Keys that were merged from another list have their final cutoffs.
     let unapplied = records.iter().filter(|of| of.progress.lease_us > 0 || of.progress.is_adopted);
-    let unapplied = unapplied.filter(|of| !state.has_erasure_marker(of));
     let unapplied_us = Vec::from_iter(unapplied.map(|record| record.request.erased_us));
+    // So do erasures with a marker. Their aggregates are still examined, because the partitions may have lost deletes.
+    let marked = records.iter().filter(|record| state.has_erasure_marker(record));
+    let final_us = BTreeSet::from_iter(marked.map(|record| record.request.erased_us));
     let (mut treatments, mut undecided, mut later) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     // A feature group that fails must not leave the rows of the others readable.
     let mut outcome = Ok(());
@@ -44,7 +46,11 @@ pub(super) async fn delete(
             _ => true,
         };
         let prepare = |scan: &mut RowScan| (scan.unapplied_us, scan.is_dry_run) = (unapplied_us.clone(), is_dry_run);
-        match client.scan_erased_rows(list.salt, group, prepare).await {
+        let mut scanned = client.scan_erased_rows(list.salt, group, prepare).await;
+        if let Ok(scanned) = &mut scanned {
+            scanned.later.retain(|(_, erasure)| !final_us.contains(&erasure.erased_us));
+        }
+        match scanned {
             Ok(scanned) if !is_dry_run => later.extend(scanned.later),
             Ok(scanned) if scanned.rows > 0 || !scanned.later.is_empty() => {
                 _ = undecided.insert(entity, group.full_name())
