@@ -15,7 +15,7 @@ Each stage first runs the earlier ones, unless their results in target/kubelet a
   tools   Install the Kubernetes programs, CoreDNS and a controller of network policies
   system  Install Debian with a kernel and containerd in a directory
   disk    Build a disk from it, with the kubelet, kube-proxy and that controller
-  images  Boot a copy of the disk once, to import the image in target/packages
+  images  Build a second disk, on which the image in target/packages is unpacked
   up      Start the cluster, run the command with its KUBECONFIG, and stop it. Without a command, run until interrupted
   enter   Run a command with the cluster of a running `up`
 
@@ -28,7 +28,7 @@ END
 
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cache=$repository/target/kubelet
-guest=$repository/tests/harness/virtual_cluster/guest
+harness=$repository/tests/harness/virtual_cluster
 conda_packages=(kubernetes-node=1.34 coredns=1.8)
 policy_controller=sigs.k8s.io/kube-network-policies/cmd@v0.8.0
 debian_packages=busybox-static,containerd,containernetworking-plugins,iproute2,iptables,linux-image-cloud-amd64,runc
@@ -80,11 +80,11 @@ build_system() {
 
 disk() {
   system
-  cached disk "$(versions "$cache"/{tools,system}.inputs)" "$(cksum <"$guest/init")"
+  cached disk "$(versions "$cache"/{tools,system}.inputs)" "$(cksum <"$harness/guest/init")"
 }
 
 build_disk() {
-  install "$guest/init" "$cache/system"
+  install "$harness/guest/init" "$cache/system"
   install "$cache"/tools/bin/{kubelet,kube-proxy,kube-network-policies} "$cache/system/usr/local/bin"
   cp "$cache"/system/boot/vmlinuz-* "$cache/kernel"
   cp "$cache"/system/boot/initrd.img-* "$cache/initrd"
@@ -111,21 +111,26 @@ END
 images() {
   image=$(compgen -G "$repository/target/packages/stoa-*-image-x86_64.tar") ||
     fail 'target/packages has no image. Run deploy/packaging/release compile assemble image'
-  command -v qemu-system-x86_64 >/dev/null || fail 'qemu-system-x86_64 is not installed'
   disk
   cached images "$(versions "$cache/disk.inputs" "$image")"
 }
 
 build_images() {
-  cp --sparse=always "$cache/disk.ext4" "$cache/images.ext4"
-  python3 -m virtual_cluster "$cache" import "$cache/images.ext4" "$cache/pause.tar" "$image"
+  local store=$cache/image-store
+  rm -rf --one-file-system "$store" "$cache/images.ext4"
+  mkdir "$store"
+  unshare --mount --net --pid --fork --kill-child "$harness/import-images" "$cache/system" "$store" "$cache/pause.tar" "$image" \
+    >"$cache/logs/images.log" 2>&1 || fail "the import failed. See $cache/logs/images.log"
+  mke2fs -q -t ext4 -d "$store" "$cache/images.ext4" 32G
+  rm -rf --one-file-system "$store"
 }
 
 up() {
+  command -v qemu-system-x86_64 >/dev/null || fail 'qemu-system-x86_64 is not installed'
   images
   # This process becomes the one that holds the sandbox's namespaces.
   echo $$ >"$cache/pid"
-  exec python3 -u -m virtual_cluster "$cache" up "${STOA_MACHINES:-3}" "$@"
+  exec python3 -u -m virtual_cluster "$cache" "${STOA_MACHINES:-3}" "$@"
 }
 
 enter() {

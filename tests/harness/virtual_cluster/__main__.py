@@ -9,23 +9,15 @@ from pathlib import Path
 from kubernetes_cluster import sandbox, tools
 
 from .cluster import VirtualCluster
-from .images import import_images
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="virtual_cluster")
     parser.add_argument("cache", type=Path)
-    actions = parser.add_subparsers(dest="action", required=True)
-    importing, starting = actions.add_parser("import"), actions.add_parser("up")
-    importing.add_argument("disk", type=Path)
-    importing.add_argument("images", type=Path, nargs="+")
-    starting.add_argument("machines", type=int, choices=(1, 2, 3))
-    starting.add_argument("command", nargs=argparse.REMAINDER)
+    parser.add_argument("machines", type=int, choices=(1, 2, 3))
+    parser.add_argument("command", nargs=argparse.REMAINDER)
     options = parser.parse_args()
-    if options.action == "import":
-        import_images(options.cache, options.disk, options.images)
-    else:
-        sys.exit(up(options.cache, options.machines, options.command or ["sleep", "infinity"]))
+    sys.exit(up(options.cache, options.machines, options.command or ["sleep", "infinity"]))
 
 
 def up(cache: Path, machines: int, command: list[str]) -> int:

@@ -38,10 +38,9 @@ class VirtualCluster(ControlPlane):
         archive = SCRATCH / f"{machine.name}.tar"
         kubeconfig = run("kubectl", "config", "view", "--raw", "--flatten")
         files = machine.files(self._machines, kubeconfig, self.ca.read_text(), self._token)
-        qemu.write_archive(archive, "run-kubelet.sh", files)
-        # The machines share the disk, and each writes to its own temporary file.
+        qemu.write_archive(archive, files)
         self._start(
-            *qemu.command(self._cache, qemu.drive(self._cache / "images.ext4", "snapshot=on"), archive),
+            *qemu.command(self._cache, archive),
             *("-netdev", f"tap,id=network,ifname={tap},script=no,downscript=no"),
             *("-device", f"virtio-net-pci,netdev=network,mac={machine.mac}"),
             name=machine.name,

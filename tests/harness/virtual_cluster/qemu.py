@@ -16,28 +16,31 @@ _CORES = 2
 _KERNEL_OPTIONS = "root=/dev/vda rw init=/init console=ttyS0 quiet panic=-1 net.ifnames=0 mitigations=off tsc=reliable"
 
 
-def command(cache: Path, disk: str, archive: Path) -> list[str]:
-    """`disk` is the result of `drive` for the root file system. The console goes to the standard output."""
+def command(cache: Path, archive: Path) -> list[str]:
+    """The console goes to the standard output."""
     return [
         PROGRAM,
         *("-nodefaults", "-no-reboot", "-display", "none", "-serial", "stdio"),
         # This model has what NumPy and Arrow need, and no AVX, which is slow to emulate.
         *("-accel", "tcg", "-cpu", "Westmere", "-smp", str(_CORES), "-m", str(_MEMORY_MIB)),
         *("-kernel", str(cache / "kernel"), "-initrd", str(cache / "initrd"), "-append", _KERNEL_OPTIONS),
-        *("-drive", disk, "-drive", drive(archive, "readonly=on"), "-device", "virtio-rng-pci"),
+        # The machines share the disks, and each writes to its own temporary files.
+        *_drive(cache / "disk.ext4", "snapshot=on"),
+        *_drive(archive, "readonly=on"),
+        *_drive(cache / "images.ext4", "snapshot=on"),
+        *("-device", "virtio-rng-pci"),
     ]
 
 
-def drive(file: Path, option: str) -> str:
-    """The value of `-drive`. The machine names its drives /dev/vda, /dev/vdb and so on."""
-    return f"file={str(file).replace(',', ',,')},format=raw,if=virtio,{option}"
-
-
-def write_archive(path: Path, script: str, files: Mapping[str, str]) -> None:
-    """`guest/init` unpacks `files` at the root, and runs that script of `guest`."""
-    common = {"start": (GUEST / script).read_text(), "containerd.sh": (GUEST / "containerd.sh").read_text()}
+def write_archive(path: Path, files: Mapping[str, str]) -> None:
+    """`guest/init` unpacks `files` at the root, and runs `guest/run-kubelet.sh`."""
     with tarfile.open(path, "w") as archive:
-        for name, text in {**common, **files}.items():
+        for name, text in {"start": (GUEST / "run-kubelet.sh").read_text(), **files}.items():
             member = tarfile.TarInfo(name)
             member.size = len(text.encode())
             archive.addfile(member, io.BytesIO(text.encode()))
+
+
+def _drive(file: Path, option: str) -> tuple[str, str]:
+    """The machine names its drives /dev/vda, /dev/vdb and so on."""
+    return "-drive", f"file={str(file).replace(',', ',,')},format=raw,if=virtio,{option}"
