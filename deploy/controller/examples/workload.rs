@@ -1,7 +1,8 @@
 //! The application of the end-to-end test (`deploy/e2e.sh`): reads in every zone, writes, and counts what goes wrong.
 //!
-//! Usage: `workload SEEDS CERTS PROJECT READ_DEADLINE_MS`. It never retries a read. Every write adds new keys, so no
-//! later write can hide the loss of an earlier one.
+//! Usage: `workload SEEDS CERTS PROJECT READ_DEADLINE_MS [PERIOD_MS]`. The period is the time between the reads of a
+//! zone, and the pause after each write. It never retries a read. Every write adds new keys, so no later write can hide
+//! the loss of an earlier one.
 //!
 //! A connection to port 9000 sends one line and receives the counters as JSON:
 //!
@@ -28,10 +29,9 @@ type Writer = GroupWriter<QuicTransport>;
 
 /// Local reads may lag behind writes, so they ask only for these rows, which are written at the start.
 const INITIAL_ROWS: i64 = 1000;
-const READS_PER_SECOND: u32 = 10;
-const KEYS_PER_READ_MIN: u32 = 8;
+const DEFAULT_PERIOD_MS: u64 = 100;
+const KEYS_PER_READ_MIN: usize = 8;
 const ROWS_PER_WRITE: i64 = 4;
-const WRITE_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 struct State {
@@ -53,10 +53,11 @@ fn state() -> MutexGuard<'static, State> {
 
 #[tokio::main(worker_threads = 1)]
 async fn main() -> Result<()> {
-    let [_, seeds, certs, project, deadline_ms] = &std::env::args().collect::<Vec<_>>()[..] else {
-        bail!("usage: workload SEEDS CERTS PROJECT READ_DEADLINE_MS");
+    let [_, seeds, certs, project, deadline_ms, optional @ ..] = &std::env::args().collect::<Vec<_>>()[..] else {
+        bail!("usage: workload SEEDS CERTS PROJECT READ_DEADLINE_MS [PERIOD_MS]");
     };
     let options = ReadOptions { deadline: Duration::from_millis(deadline_ms.parse()?), ..ReadOptions::default() };
+    let period = Duration::from_millis(optional.first().map_or(Ok(DEFAULT_PERIOD_MS), |text| text.parse())?);
     let seeds: Vec<_> = seeds.split(',').map(str::parse).collect::<Result<_, _>>()?;
     let (mut clients, mut views) = (Vec::new(), Vec::new());
     for zone in ["a", "b", "c"] {
@@ -71,13 +72,13 @@ async fn main() -> Result<()> {
     ensure!(state().unacknowledged == 0, "cannot write the initial rows");
     for view in &views {
         while !wrong_keys(view, &initial, &options).await?.is_empty() {
-            sleep(WRITE_PAUSE).await;
+            sleep(period).await;
         }
     }
     for view in &views {
-        tokio::spawn(keep_reading(view.clone(), options.clone()));
+        tokio::spawn(keep_reading(view.clone(), options.clone(), period));
     }
-    tokio::spawn(keep_writing(writer));
+    tokio::spawn(keep_writing(writer, period));
 
     // This blocks only the main thread, which runs no other task.
     for stream in TcpListener::bind("0.0.0.0:9000")?.incoming() {
@@ -88,14 +89,14 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-async fn keep_reading(view: View, options: ReadOptions) {
+async fn keep_reading(view: View, options: ReadOptions, period: Duration) {
     let mut keys = (0..INITIAL_ROWS).cycle();
-    let mut ticks = interval(Duration::from_secs(1) / READS_PER_SECOND);
+    let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         ticks.tick().await;
-        let count = KEYS_PER_READ_MIN.max(state().keys_per_second / READS_PER_SECOND);
-        tokio::spawn(read(view.clone(), keys.by_ref().take(count as usize).collect(), options.clone()));
+        let count = KEYS_PER_READ_MIN.max((period * state().keys_per_second).as_secs() as usize);
+        tokio::spawn(read(view.clone(), keys.by_ref().take(count).collect(), options.clone()));
     }
 }
 
@@ -129,10 +130,10 @@ async fn wrong_keys(view: &View, keys: &[i64], options: &ReadOptions) -> Result<
     Ok((0..keys.len()).filter(|&row| column.i64(row) != Some(value_of(keys[row]))).map(|row| keys[row]).collect())
 }
 
-async fn keep_writing(writer: Writer) {
+async fn keep_writing(writer: Writer, period: Duration) {
     for first in (INITIAL_ROWS..).step_by(ROWS_PER_WRITE as usize) {
         write(&writer, &Vec::from_iter(first..first + ROWS_PER_WRITE)).await;
-        sleep(WRITE_PAUSE).await;
+        sleep(period).await;
     }
 }
 

@@ -15,8 +15,11 @@ WORKLOAD = "workload"
 
 # Several elections with the timing in `values.yaml`.
 _READ_DEADLINE_MS = 20_000
+# The default rate alone saturates an emulated machine.
+_PERIOD_MS = 500
 _START_WORKLOAD = (
-    f'until [ -e /tmp/copied ]; do sleep 1; done; exec /tmp/workload "$STOA_SEEDS" /certs shared {_READ_DEADLINE_MS}'
+    "until [ -e /tmp/copied ]; do sleep 1; done; "
+    f'exec /tmp/workload "$STOA_SEEDS" /certs shared {_READ_DEADLINE_MS} {_PERIOD_MS}'
 )
 
 
