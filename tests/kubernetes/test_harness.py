@@ -1,5 +1,7 @@
 """The kubelet stand-in imposes what a real one would. Otherwise the other tests would prove little."""
 
+import json
+
 import pytest
 
 from kubernetes_cluster.api import ApiError
@@ -47,6 +49,29 @@ def expect(kubelet, namespace):
     return lambda text: wait_for(repr(text), lambda: kubelet.check() or text in kubelet.logs(namespace, "shell"), 120)
 
 
+@pytest.fixture
+def history(control_plane, namespace):
+    """Follows the pod's container until the condition holds for its status. Returns all statuses so far."""
+    path = f"/api/v1/namespaces/{namespace}/pods?watch=1&resourceVersion=0&timeoutSeconds=120"
+    statuses = []
+    with control_plane.api.open("GET", path) as events:
+
+        def follow(condition):
+            for event in map(json.loads, events):
+                statuses.extend(event["object"]["status"].get("containerStatuses", []))
+                if statuses and condition(statuses[-1]):
+                    return statuses
+            pytest.fail(f"the condition never held: {statuses}")
+
+        yield follow
+
+
+@pytest.fixture
+def delete(control_plane, namespace):
+    path = f"/api/v1/namespaces/{namespace}/pods/shell"
+    return lambda grace_seconds: control_plane.api.delete(path, gracePeriodSeconds=grace_seconds)
+
+
 def test_the_namespace_refuses_an_unrestricted_pod(start):
     with pytest.raises(ApiError, match="violates PodSecurity"):
         start("true", securityContext={})
@@ -58,6 +83,38 @@ def test_a_container_is_pid_1_without_privileges(start, expect):
     expect("CapBnd:\t0000000000000000")
     expect("NoNewPrivs:\t1")
     expect("Read-only file system")
+
+
+def test_a_container_has_shared_memory_and_default_signals(start, expect):
+    start("echo written >/dev/shm/file; cat /dev/fd/3 3</dev/shm/file; sh -c 'kill -XFSZ $$$$'; echo status $?")
+    expect("written")
+    expect("status 153")
+
+
+def test_a_crash_is_reported_with_its_output_before_the_backoff(history, start):
+    start("echo first; echo last; exit 3", terminationMessagePolicy="FallbackToLogsOnError")
+    *earlier, last = history(lambda status: status["state"].get("waiting", {}).get("reason") == "CrashLoopBackOff")
+    assert last["lastState"] == earlier[-1]["state"]
+    assert last["lastState"]["terminated"].items() >= {"exitCode": 3, "message": "first\nlast\n"}.items()
+
+
+def test_a_container_that_never_ran_ends_with_an_unknown_status(history, start, delete):
+    start("true", {"secret": {"secretName": "absent"}})
+    history(lambda status: "waiting" in status["state"])
+    delete(30)
+    *_, last = history(lambda status: "terminated" in status["state"])
+    assert last["state"]["terminated"]["reason"] == "ContainerStatusUnknown"
+
+
+def test_the_readiness_probe_continues_while_a_container_stops(history, start, delete):
+    probe = {"tcpSocket": {"port": 8080}, "periodSeconds": 1, "failureThreshold": 1}
+    server = "openssl s_server -quiet -nocert -accept 8080"
+    start(f"trap 'kill $!' TERM; {server} & wait", readinessProbe=probe)
+    history(lambda status: status["ready"])
+    delete(20)
+    *_, last = history(lambda status: not status["ready"])
+    assert "running" in last["state"]
+    delete(1)
 
 
 def test_a_pod_waits_for_its_secret_and_sees_updates(control_plane, namespace, create, start, expect):

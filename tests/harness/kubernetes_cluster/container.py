@@ -4,6 +4,7 @@ import math
 import subprocess
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 from .api import Json, timestamp
 from .probe import Probe
@@ -11,6 +12,11 @@ from .probe import Probe
 # The kubelet waits from 10 s to 5 minutes, which would be most of a test's time.
 BACKOFF_SECONDS_MAX = 2
 _KILLED = 128 + 9
+_GRACE_SECONDS_MIN = 2
+# How much of its output a failed container gets as its message.
+_MESSAGE_BYTES_MAX, _MESSAGE_LINES_MAX = 2048, 80
+
+type Launch = Callable[[Json], subprocess.Popen[bytes]]
 
 
 class StartError(Exception):
@@ -18,7 +24,7 @@ class StartError(Exception):
 
 
 class Container:
-    def __init__(self, spec: Json, pod: Json, ip: str, launch: Callable[[Json], subprocess.Popen[bytes]]) -> None:
+    def __init__(self, spec: Json, pod: Json, ip: str, log: Path, launch: Launch) -> None:
         self.spec = spec
         self.process: subprocess.Popen[bytes] | None = None
         # Set once the container will not run again.
@@ -29,7 +35,8 @@ class Container:
         self.starts = 0
         # Unsuccessful exits, other than by SIGKILL.
         self.crashes = 0
-        self._ip, self._launch = ip, launch
+        self._ip, self._log, self._launch = ip, log, launch
+        self._log_start = 0
         self._grace_seconds = pod["spec"]["terminationGracePeriodSeconds"]
         self._policy = pod["spec"]["restartPolicy"]
         if self._policy == "Always" and spec not in pod["spec"]["containers"]:
@@ -41,14 +48,17 @@ class Container:
 
     def step(self) -> None:
         if not self.process:
-            if self.exit_code is None and time.monotonic() >= self._start_at:
-                self._start()
+            if self.exit_code is None:
+                self._restart_when_due()
         elif (code := self.process.poll()) is not None:
             self._exited(code if code >= 0 else 128 - code)
         elif time.monotonic() >= self._kill_at:
             self.kill()
         elif self._kill_at == math.inf:
             self._probe()
+        elif self._started:
+            # Only this probe continues while the container stops.
+            self.ready = bool(self._probes["readiness"].poll())
 
     def stop(self, grace_seconds: float) -> None:
         """Stops the container for good, over the following steps."""
@@ -56,7 +66,10 @@ class Container:
         if self.process:
             self._terminate(grace_seconds)
         elif self.exit_code is None:
-            self.exit_code = _KILLED
+            never_ran: Json = {"terminated": {"exitCode": _KILLED, "reason": "ContainerStatusUnknown"}}
+            if "terminated" not in self._state:
+                self._state, self._last_state = self._last_state or never_ran, {}
+            self.exit_code = self._state["terminated"]["exitCode"]
 
     def kill(self) -> None:
         self.in_service = False
@@ -74,7 +87,14 @@ class Container:
             "lastState": self._last_state,
         }
 
+    def _restart_when_due(self) -> None:
+        if "terminated" in self._state:
+            self._last_state, self._state = self._state, {"waiting": {"reason": "CrashLoopBackOff"}}
+        if time.monotonic() >= self._start_at:
+            self._start()
+
     def _start(self) -> None:
+        self._log_start = self._log.stat().st_size
         try:
             self.process = self._launch(self.spec)
         except StartError as error:
@@ -98,10 +118,12 @@ class Container:
         self.in_service = False
         if self.process and self._kill_at == math.inf:
             self.process.terminate()
-        self._kill_at = min(self._kill_at, time.monotonic() + grace_seconds)
+        self._kill_at = min(self._kill_at, time.monotonic() + max(grace_seconds, _GRACE_SECONDS_MIN))
 
     def _exited(self, code: int) -> None:
         result = {"exitCode": code, "reason": "Error" if code else "Completed", "finishedAt": timestamp()}
+        if code and self.spec["terminationMessagePolicy"] == "FallbackToLogsOnError":
+            result["message"] = self._end_of_output()
         self._state = {"terminated": self._state["running"] | result}
         self.crashes += code not in (0, _KILLED)
         self.process = None
@@ -109,8 +131,11 @@ class Container:
         if self._policy == "Never" or (self._policy == "OnFailure" and code == 0):
             self.exit_code = code
             return
-        self._last_state, self._state = self._state, {"waiting": {"reason": "CrashLoopBackOff"}}
         if time.monotonic() - self._start_at > BACKOFF_SECONDS_MAX:
             self._backoff_seconds = 0
         self._start_at = time.monotonic() + self._backoff_seconds
         self._backoff_seconds = min(2 * self._backoff_seconds or 1, BACKOFF_SECONDS_MAX)
+
+    def _end_of_output(self) -> str:
+        output = self._log.read_bytes()[self._log_start :][-_MESSAGE_BYTES_MAX:]
+        return b"".join(output.splitlines(keepends=True)[-_MESSAGE_LINES_MAX:]).decode(errors="replace")

@@ -32,8 +32,8 @@ class Pod:
         self._root.mkdir(parents=True)
         self.volumes = Volumes(plane, manifest, self._root / "volumes")
         self._init, self.containers = (
-            [Container(spec, manifest, self.network.ip, self._launch) for spec in manifest["spec"].get(key, [])]
-            for key in ("initContainers", "containers")
+            [Container(spec, manifest, self.network.ip, self.log, self._launch) for spec in specs]
+            for specs in (manifest["spec"].get("initContainers", []), manifest["spec"]["containers"])
         )
         self._mounted = False
         self._start_time = timestamp()

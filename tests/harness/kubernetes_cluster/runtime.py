@@ -59,8 +59,10 @@ def _execute(spec: Spec) -> None:
     root.mkdir(exist_ok=True)
     _mount("tmpfs", root)
     root.chmod(0o755)
-    for name in ("etc", "proc", "sys", "tmp"):
+    for name in ("dev", "dev/shm", "etc", "proc", "sys", "tmp"):
         (root / name).mkdir()
+    (root / "dev/fd").symlink_to("/proc/self/fd")
+    _mount("tmpfs", root / "dev/shm")
     (root / "tmp").chmod(0o1777)
     _mount("proc", root / "proc")
     _mount("sysfs", root / "sys", _READ_ONLY)
@@ -72,8 +74,9 @@ def _execute(spec: Spec) -> None:
         _mount("none", root, _REMOUNT | _BIND | _READ_ONLY)
     os.chroot(root)
     os.chdir(spec["working_dir"])
-    # Python ignores it, and the command would inherit that.
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    # Python ignores them, and the command would inherit that.
+    for number in (signal.SIGPIPE, signal.SIGXFSZ):
+        signal.signal(number, signal.SIG_DFL)
     os.execve(spec["command"][0], spec["command"], spec["env"])
 
 

@@ -79,12 +79,12 @@ def configuration_change(test: Scenario) -> None:
 def bad_upgrade(test: Scenario) -> None:
     """An image whose node crashes stops after one pod, and `helm rollback` repairs it."""
     test.kubelet.add_image(CRASHING_IMAGE, programs() | {"stoa": "#!/bin/sh\necho 'broken on purpose'\nexit 1\n"})
-    _stall_and_roll_back(test, "crashing")
+    _stall_and_roll_back(test, "crashing", cause="status 1 (broken on purpose)")
 
 
 def missing_image(test: Scenario) -> None:
     """An image that cannot be pulled, even for the controller, also stops after one pod and can be rolled back."""
-    _stall_and_roll_back(test, "missing")
+    _stall_and_roll_back(test, "missing", cause="ImagePullBackOff")
 
 
 def roll_out(test: Scenario, values: Json) -> None:
@@ -96,7 +96,7 @@ def roll_out(test: Scenario, values: Json) -> None:
     test.settle()
 
 
-def _stall_and_roll_back(test: Scenario, tag: str) -> None:
+def _stall_and_roll_back(test: Scenario, tag: str, cause: str) -> None:
     old = set(test.release.pods().values())
 
     def stopped() -> list[str]:
@@ -105,6 +105,7 @@ def _stall_and_roll_back(test: Scenario, tag: str) -> None:
     test.release.apply({"image": {"tag": tag}})
     victim = test.wait("a pod to stop", stopped)[0]
     test.expect("RolloutStalled", about=victim)
+    test.wait("the status to name the cause", lambda: cause in test.release.status()["message"])
     test.hold("only one pod stops", lambda: stopped() == [victim], seconds=3)
     test.release.roll_back()
     test.expect("ReplacingFailedPod", about=victim)
