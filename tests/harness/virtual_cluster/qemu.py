@@ -12,8 +12,11 @@ GUEST = Path(__file__).parent / "guest"
 _MEMORY_MIB = 6144
 # More than a container's limit of one, so that a test can tell which of the two a program uses.
 _CORES = 2
-# The last two avoid work that is slow to emulate: switching page tables, and reading a timer device.
-_KERNEL_OPTIONS = "root=/dev/vda rw init=/init console=ttyS0 quiet panic=-1 net.ifnames=0 mitigations=off tsc=reliable"
+_KERNEL_OPTIONS = (
+    "root=/dev/vda rw init=/init console=ttyS0 quiet panic=-1 net.ifnames=0 "
+    # These avoid work that is slow to emulate: switching page tables, reading a timer device, and clearing memory.
+    "mitigations=off tsc=reliable transparent_hugepage=madvise init_on_alloc=0 clearcpuid=rep_good"
+)
 
 
 def command(cache: Path, archive: Path) -> list[str]:
