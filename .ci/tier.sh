@@ -32,7 +32,6 @@ bench_build() { step cargo build --release --locked -p stoa -p stoa-bench; }
 
 # Builds images on local stand-ins for their base images, so that no registry is needed.
 use_stand_ins() {
-  .ci/install
   if ! hash buildah debootstrap 2>/dev/null; then
     step apt-get update --quiet
     step apt-get install -y --no-install-recommends buildah debootstrap

@@ -126,6 +126,9 @@ async fn wrong_keys(view: &View, keys: &[i64], options: &ReadOptions) -> Result<
     }
     let answer = view.get(&rows, options).await?;
     ensure!(answer.is_complete(), "incomplete: {:?}, {:?}", answer.failure(), answer.stats());
+    if answer.stats().elapsed > options.deadline / 4 {
+        log(&format!("slow read: {:?}", answer.stats()));
+    }
     let column = answer.columns().next().context("the view has no column")?;
     Ok((0..keys.len()).filter(|&row| column.i64(row) != Some(value_of(keys[row]))).map(|row| keys[row]).collect())
 }

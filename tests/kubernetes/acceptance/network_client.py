@@ -12,7 +12,9 @@ import ssl
 import sys
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from itertools import compress
 
 _SECONDS_MAX = 20
 _ATTEMPTS = 4
@@ -55,11 +57,16 @@ def read(host: str) -> None:
 
 
 def reach(host: str, *ports: str) -> None:
-    for each in ports:
+    def answers(each: str) -> bool:
         protocol, port = each.split(":")
         with suppress(OSError):
             {"tcp": tcp, "udp": udp}[protocol](host, int(port))
-            print(each)
+            return True
+        return False
+
+    # Each blocked port takes the whole timeout.
+    with ThreadPoolExecutor(len(ports)) as threads:
+        print(*compress(ports, threads.map(answers, ports)))
 
 
 def repeat(https_host: str, native_host: str) -> None:

@@ -45,8 +45,10 @@ def memory_limit(test: Scenario) -> None:
     features = [f"f{number}" for number in range(_WIDE_FEATURES)]
     _define(test, "wide", features)
     _write_file(test, "wide.csv", features[::_WIDE_FEATURES_PER_COLUMN], _WIDE_ROWS, "1")
-    # In the background, because it may take longer than one command is allowed to.
-    test.release.run("sh", "-c", f"(stoa load {_WIDE} wide.csv; echo $? >wide.status) >wide.txt 2>&1 &")
+    # In the background, because it may take longer than one command is allowed to. Small batches meet their deadline
+    # on a slow machine too.
+    load = f"stoa load {_WIDE} wide.csv --rows-per-batch 100"
+    test.release.run("sh", "-c", f"({load}; echo $? >wide.status) >wide.txt 2>&1 &")
     # Each `kubectl exec` is slow under emulation, so this asks rarely.
     status = test.wait("the load to end", lambda: test.release.run("sh", "-c", "sleep 10; cat wide.status || true"))
     output = test.release.run("cat", "wide.txt")
