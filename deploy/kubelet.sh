@@ -20,7 +20,7 @@ Each stage first runs the earlier ones, unless their results in target/kubelet a
   enter   Run a command with the cluster of a running `up`
 
 Environment:
-  STOA_MACHINES  The number of machines, from 1 to 3 [default: 3]
+  STOA_MACHINES  The number of machines, from 1 to 3. Each needs two cores of its own [default: 1]
 
 Needs Linux on x86-64, root, Go, what deploy/e2e.sh needs, and Debian's debootstrap, e2fsprogs and qemu-system-x86.
 END
@@ -130,7 +130,7 @@ up() {
   images
   # This process becomes the one that holds the sandbox's namespaces.
   echo $$ >"$cache/pid"
-  exec python3 -u -m virtual_cluster "$cache" "${STOA_MACHINES:-3}" "$@"
+  exec python3 -u -m virtual_cluster "$cache" "${STOA_MACHINES:-1}" "$@"
 }
 
 enter() {
