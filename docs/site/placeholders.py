@@ -9,7 +9,7 @@
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import timedelta
 from pathlib import Path
 
@@ -57,6 +57,17 @@ def formatted(value: Value, form: str | None) -> str:
     raise SourceError(f"the format `{form}` does not apply to {value!r}")
 
 
+def substitute(name: str, lines: Iterable[tuple[int, str]], text: Callable[[re.Match[str]], str]) -> str:
+    """Replaces each placeholder in the numbered lines of a template. An error gets the template's name and line."""
+    filled = []
+    for number, line in lines:
+        try:
+            filled.append(PLACEHOLDER.sub(text, line))
+        except SourceError as error:
+            raise SourceError(f"{name}:{number}: {error}") from None
+    return "".join(filled)
+
+
 class Placeholders:
     """The values of one repository."""
 
@@ -72,13 +83,8 @@ class Placeholders:
     def fill(self, template: Path) -> str:
         """The page, below a comment that names its template."""
         name = template.relative_to(self._root).as_posix()
-        lines = [f"<!-- Generated from {name}: target/site-python/bin/python docs/site/references.py -->\n\n"]
-        for number, line in enumerate(template.read_text().splitlines(keepends=True), 1):
-            try:
-                lines.append(PLACEHOLDER.sub(self._text, line))
-            except SourceError as error:
-                raise SourceError(f"{name}:{number}: {error}") from None
-        return "".join(lines)
+        comment = f"<!-- Generated from {name}: target/site-python/bin/python docs/site/references.py -->\n\n"
+        return comment + substitute(name, enumerate(template.read_text().splitlines(keepends=True), 1), self._text)
 
     def _text(self, placeholder: re.Match[str]) -> str:
         expression, form = placeholder.groups()
