@@ -10,7 +10,7 @@ Usage: deploy/acceptance.sh [--values FILE]... [--chart PATH] [--yes] [--inject 
 Installs Stoa in a new namespace of the current context, tests it, and deletes it.
 
   STEP            Run only these steps after the installation
-  --values FILE   Values for the chart, such as image.repository and storage.className
+  --values FILE   Values for the chart. It uses the image, the storage class, and where and as whom pods run
   --chart PATH    The chart's directory or package [default: deploy/helm/stoa]
   --yes           Do not ask before using the context
   --inject FAULT  Break the chart on purpose, so that the test must fail

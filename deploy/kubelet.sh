@@ -112,7 +112,7 @@ images() {
   image=$(compgen -G "$repository/target/packages/stoa-*-image-x86_64.tar") ||
     fail 'target/packages has no image. Run deploy/packaging/release compile assemble image'
   disk
-  cached images "$(versions "$cache/disk.inputs" "$image")"
+  cached images "$(versions "$cache/disk.inputs" "$image")" "$(cksum <"$harness/import-images")"
 }
 
 build_images() {

@@ -1,11 +1,14 @@
 """The parts of the acceptance test that need no cluster: its question, its invariants, its values and its faults."""
 
+import json
 import os
 import pty
+import re
 import subprocess
 
 import pytest
 
+from acceptance import user_values
 from acceptance.faults import FAULTS
 from acceptance.pods import KILLED, Pods
 from acceptance.release import VALUES
@@ -46,6 +49,21 @@ def test_without_consent_it_only_reads_the_kubeconfig(tmp_path, answer):
     assert "The current context is production" in done.stdout
     assert ("Nothing was changed" if answer else "pass --yes") in done.stderr
     assert all("config" in call.split() for call in (tmp_path / "calls").read_text().splitlines())
+
+
+def test_production_values_reach_nothing_outside_the_namespace(need, tmp_path):
+    need("helm")
+    mine = tmp_path / "mine.yaml"
+    mine.write_text("image: {repository: mine}\nbackup: {destination: 's3://production', nodeSelector: {a: b}}\n")
+    used, ignored = user_values.select(
+        user_values.read([CHART / "ci/all-values.yaml", CHART / "values-eks.yaml", mine])
+    )
+    assert {"backup.destination", "resources", "controller.replicas", "ingress"} <= set(ignored)
+    assert (used["image"]["repository"], used["backup"]["nodeSelector"]["a"]) == ("mine", "b")
+    mine.write_text(json.dumps(used))
+    rendered = template("--values", VALUES, "--values", mine)
+    assert f'storageClassName: "{used["storage"]["className"]}"' in rendered
+    assert not re.search("s3://|kind: Ingress|LoadBalancer", rendered)
 
 
 def test_zones_may_stop_in_turn_but_not_together(pods):

@@ -12,8 +12,9 @@ from pathlib import Path
 
 from e2e.release import CHART
 from kubernetes_cluster import tools
+from kubernetes_cluster.api import Json
 
-from . import steps
+from . import steps, user_values
 from .faults import FAULTS
 from .namespace import Namespace
 from .scenario import Scenario
@@ -33,16 +34,20 @@ def main() -> None:
         sys.exit(f"error: cannot find {', '.join(missing)}")
     try:
         context = tools.run("kubectl", "config", "current-context").strip()
+        values, ignored = user_values.select(user_values.read(options.values))
     except tools.CommandError as error:
         sys.exit(f"error: {error}")
+    if ignored:
+        print(f"The test ignores these values: {', '.join(ignored)}")
     namespace = Namespace(context)
     if not options.yes:
         confirm(context, namespace)
-    # So that the namespace is also removed after SIGTERM.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # So that the namespace is also removed after these.
+    for number in (signal.SIGHUP, signal.SIGTERM):
+        signal.signal(number, signal.default_int_handler)
     start = time.monotonic()
     print(f"Context {context}, namespace {namespace.name}")
-    run(options, namespace)
+    run(options, namespace, values)
     print(f"Passed in {time.monotonic() - start:.0f} s")
 
 
@@ -76,12 +81,12 @@ def confirm(context: str, namespace: Namespace) -> None:
         sys.exit("Nothing was changed.")
 
 
-def run(options: argparse.Namespace, namespace: Namespace) -> None:
+def run(options: argparse.Namespace, namespace: Namespace, values: Json) -> None:
     with tempfile.TemporaryDirectory() as directory:
         chart, names = options.chart, options.steps or list(STEPS)
         if fault := FAULTS.get(options.inject):
             chart, names = fault.inject(chart, Path(directory)), [*options.steps, fault.step]
-        with namespace.created(), closing(Scenario(namespace, chart, options.values, options.workload)) as scenario:
+        with namespace.created(), closing(Scenario(namespace, chart, values, options.workload)) as scenario:
             try:
                 for name, step in STEPS.items():
                     if name in ("install", *names):

@@ -12,6 +12,8 @@ from .scenario import Scenario
 # `values.yaml` admits pods with this label to the native port.
 CLIENT_LABELS = {"stoa-client": "true"}
 WORKLOAD = "workload"
+# The workload's memory and the toolbox's files must outlast the removal of unneeded machines.
+NO_EVICTION = {"karpenter.sh/do-not-disrupt": "true", "cluster-autoscaler.kubernetes.io/safe-to-evict": "false"}
 
 # Several elections with the timing in `values.yaml`.
 _READ_DEADLINE_MS = 20_000
@@ -67,7 +69,7 @@ def _start(test: Scenario, name: str, command: list[str], labels: dict[str, str]
         "restartPolicy": "Never",
         "terminationGracePeriodSeconds": 1,
     }
-    metadata = {"name": name, "labels": labels | {"application": name}}
+    metadata = {"name": name, "labels": labels | {"application": name}, "annotations": NO_EVICTION}
     pod = test.namespace.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
     test.wait(f"the pod {name}", lambda: (seen := test.pods.named(name)) and is_ready(seen))
     return uid_of(pod)

@@ -1,9 +1,9 @@
 """The Helm release `stoa`, as its operator sees it through Kubernetes, HTTPS and the toolbox."""
 
 import json
+import re
 import ssl
 import tempfile
-from collections.abc import Sequence
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
@@ -23,24 +23,27 @@ REQUEST_ERRORS = (CommandError, HTTPException, OSError)
 
 
 class Release:
-    def __init__(self, namespace: Namespace, pods: Pods, chart: Path, values: Sequence[Path]) -> None:
+    def __init__(self, namespace: Namespace, pods: Pods, chart: Path, values: Json) -> None:
         self.chart = chart
         self._namespace, self._pods = namespace, pods
-        self._files = [f"--values={path}" for path in (VALUES, *values)]
-        self._changes: Json = {}
+        # The user's values, with all changes since.
+        self.values = values
 
     def render(self, template: str) -> str:
-        return self._namespace.helm("template", "stoa", str(self.chart), *self._files, f"--show-only={template}")
+        return self._helm("template", f"--show-only={template}")
 
     def apply(self, changes: Json) -> None:
         """Installs or upgrades the release, keeping the earlier changes."""
-        self._changes = merged(self._changes, changes)
-        command = ("upgrade", "--install", "stoa", str(self.chart), *self._files, "--values=-")
-        self._namespace.helm(*command, stdin=json.dumps(self._changes))
+        self.values = merged(self.values, changes)
+        self._helm("upgrade", "--install")
 
     def uninstall(self) -> None:
         """Deleting the namespace alone would leave the controller's ClusterRole and its binding."""
-        self._namespace.helm("uninstall", "stoa", "--ignore-not-found")
+        try:
+            self._namespace.helm("uninstall", "stoa", "--ignore-not-found")
+        finally:
+            name = f"stoa-controller.{self._namespace.name}"
+            self._namespace.kubectl("delete", "clusterrole,clusterrolebinding", name, "--ignore-not-found")
 
     def status(self) -> dict[str, str]:
         return dict(self._namespace.get("configmap", "stoa-status").get("data", {}))
@@ -98,6 +101,15 @@ class Release:
             connection.request("GET", path)
             with connection.getresponse() as response:
                 return response.status, response.read().decode()
+
+    def metric(self, pod: str, name: str) -> float:
+        status, metrics = self.https(pod, "/metrics")
+        assert status == 200, metrics
+        return float(re.findall(rf"(?m)^{name}(?:{{.*}})? (\S+)", metrics)[0])
+
+    def _helm(self, *command: str) -> str:
+        arguments = ("stoa", str(self.chart), f"--values={VALUES}", "--values=-")
+        return self._namespace.helm(*command, *arguments, stdin=json.dumps(self.values))
 
     def _tls(self) -> ssl.SSLContext:
         files = secret_data(self._namespace.get("secret", "stoa-client-admin"))

@@ -1,17 +1,18 @@
 """The state that the steps share, and the invariants that are checked during every wait."""
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 from e2e.scenario import say
 from e2e.workload import Workload
+from kubernetes_cluster.api import Json
 from kubernetes_cluster.tools import CommandError
 
 from .namespace import Namespace
 from .pods import Pods
-from .release import Release
+from .release import REQUEST_ERRORS, Release
 from .watch import PodWatch
 
 # Only a hang should reach this, even on emulated machines.
@@ -22,7 +23,7 @@ _WORKLOAD_POLL_SECONDS = 20
 
 
 class Scenario:
-    def __init__(self, namespace: Namespace, chart: Path, values: Sequence[Path], workload_program: Path) -> None:
+    def __init__(self, namespace: Namespace, chart: Path, values: Json, workload_program: Path) -> None:
         self.namespace, self.workload_program = namespace, workload_program
         self.pods = Pods()
         self.release = Release(namespace, self.pods, chart, values)
@@ -78,5 +79,7 @@ class Scenario:
     def _check(self) -> None:
         self._watch.check()
         if self.workload and time.monotonic() > self._workload_due:
-            self.workload.check()
+            # A connection may fail at any time. The end of each step checks the same counters.
+            with suppress(*REQUEST_ERRORS, ValueError):
+                self.workload.check()
             self._workload_due = time.monotonic() + _WORKLOAD_POLL_SECONDS

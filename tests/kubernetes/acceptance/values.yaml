@@ -1,4 +1,4 @@
-# A small installation for slow machines. The test's `--values` overrides it.
+# A small installation for slow machines. `user_values.py` lists what the test's `--values` can override.
 zoneSeparation: none
 maxNodes: 1
 # The load of the step `memory_limit` must exceed this memory limit.
@@ -37,5 +37,7 @@ backup:
   # The test starts the job itself.
   schedule: "0 0 29 2 *"
   destination: /backups
+  # The job must fit on the toolbox's machine.
+  resources: {requests: {cpu: 10m, memory: 64Mi}}
   extraVolumes: *volumes
   extraVolumeMounts: *mounts

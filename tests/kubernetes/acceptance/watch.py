@@ -3,11 +3,14 @@
 import json
 import threading
 
+from kubernetes_cluster.tools import CommandError
+
 from .namespace import Namespace
 from .pods import Pods
 
 # The server ends each request after this time, so the thread notices soon that it must stop.
 _REQUEST_SECONDS = 20
+_ATTEMPTS_MAX = 5
 
 
 class PodWatch:
@@ -30,11 +33,16 @@ class PodWatch:
         self._thread.join(2 * _REQUEST_SECONDS)
 
     def _run(self) -> None:
-        try:
-            while not self._stopped.is_set():
+        failures = 0
+        while not self._error and not self._stopped.wait(failures):
+            try:
                 self._follow()
-        except Exception as error:
-            self._error = error
+                failures = 0
+            except Exception as error:
+                # The next request continues from the same version, so no change is missed.
+                failures += 1
+                if not isinstance(error, CommandError) or failures == _ATTEMPTS_MAX:
+                    self._error = error
 
     def _follow(self) -> None:
         query = f"watch=1&allowWatchBookmarks=1&timeoutSeconds={_REQUEST_SECONDS}&resourceVersion={self._version}"

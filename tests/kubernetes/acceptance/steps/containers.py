@@ -1,5 +1,6 @@
 """What the container runtime and the kubelet impose on a process."""
 
+import json
 import re
 from functools import partial
 
@@ -18,9 +19,10 @@ _CONFIG = "stoa.internal/config"
 
 def confinement(test: Scenario) -> None:
     """Each process has an arbitrary user, no privileges, a seccomp filter and a read-only root."""
+    given = json.loads(test.namespace.helm("get", "values", "stoa", "--output=json"))
+    user = given["podSecurityContext"]["runAsUser"]
     for component in ("node", "controller", "toolbox"):
-        name, pod = min(test.pods.of(component).items())
-        user = pod["spec"]["securityContext"]["runAsUser"]
+        name = min(test.pods.of(component))
         files = test.namespace.execute(name, "cat", "/proc/1/status", "/proc/1/mounts")
         expected = {"Uid": str(user), "NoNewPrivs": "1", "Seccomp": "2", "CapEff": "0" * 16, "CapBnd": "0" * 16}
         found = {field: re.findall(rf"(?m)^{field}:\s+(\S+)", files)[0] for field in expected}
@@ -35,9 +37,7 @@ def confinement(test: Scenario) -> None:
 def resource_limits(test: Scenario) -> None:
     """A node takes its memory limit and its number of threads from the container's limits."""
     limits = test.pods.of("node")[_NODE]["spec"]["containers"][0]["resources"]["limits"]
-    status, metrics = test.release.https(_NODE, "/metrics")
-    assert status == 200, metrics
-    budget = float(re.findall(r"(?m)^stoa_memory_limit_bytes\S* (\S+)", metrics)[0])
+    budget = test.release.metric(_NODE, "stoa_memory_limit_bytes")
     assert round(100 * budget / quantity(limits["memory"])) == 80, f"the node allows {budget} of {limits['memory']}"
     # A thread may exit while its name is read.
     script = "nproc; cat /proc/1/task/*/comm || true"

@@ -2,12 +2,17 @@
 
 import json
 
+from e2e.scenario import say
+
 from ..scenario import Scenario
 
+_NODE = "stoa-shared-a-0"
 _PRICES, _WIDE = "bulk/prices@1", "bulk/wide@1"
 _PRICE_ROWS = 20_000
 # 780 MiB in memory. A row takes the width of all features, so the file needs only some, and stays small.
 _WIDE_ROWS, _WIDE_FEATURES, _WIDE_FEATURES_PER_COLUMN = 400_000, 256, 16
+# After the load, a node frees its buffers and a part of its log.
+_FULL_SHARE_MIN = 0.7
 
 _DEFINITIONS = """\
 kind: project
@@ -53,6 +58,10 @@ def memory_limit(test: Scenario) -> None:
     status = test.wait("the load to end", lambda: test.release.run("sh", "-c", "sleep 10; cat wide.status || true"))
     output = test.release.run("cat", "wide.txt")
     assert status == "1\n" and "memory.max_mib" in output, f"the load was not refused for memory: {status}{output}"
+    # One request that is too large is refused with a similar message.
+    used, limit = (test.release.metric(_NODE, f"stoa_memory_{name}_bytes") for name in ("used", "limit"))
+    say(f"   the load was refused at {used / 2**20:.0f} of {limit / 2**20:.0f} MiB")
+    assert used > _FULL_SHARE_MIN * limit, "the load did not get near the limit"
     test.release.run("stoa", "drop", "group", _WIDE)
 
 
@@ -73,4 +82,10 @@ def _back_up(test: Scenario) -> None:
     # The volume may be attached to only one machine.
     job["spec"]["template"]["spec"]["nodeName"] = test.release.toolbox()["spec"]["nodeName"]
     test.namespace.create(job)
-    test.wait("the backup", lambda: test.namespace.get("job", "backup")["status"].get("succeeded"))
+
+    def has_succeeded() -> bool:
+        status = test.namespace.get("job", "backup")["status"]
+        assert not status.get("failed"), "the backup has failed"
+        return bool(status.get("succeeded"))
+
+    test.wait("the backup", has_succeeded)

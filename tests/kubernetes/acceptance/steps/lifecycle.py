@@ -7,7 +7,7 @@ import time
 from e2e.scenario import say
 from kubernetes_cluster.api import Json
 
-from ..applications import start_workload
+from ..applications import NO_EVICTION, start_workload
 from ..pods import KILLED, uid_of
 from ..scenario import Scenario
 from .network import requests_through_services
@@ -22,7 +22,7 @@ def install(test: Scenario) -> None:
         spec["storageClassName"] = found[1]
     claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "backups"}, "spec": spec}
     test.namespace.create(claim)
-    test.release.apply({"clusterVersion": _newest_version(test) - 1})
+    test.release.apply({"clusterVersion": _newest_version(test) - 1, "toolbox": {"podAnnotations": NO_EVICTION}})
     test.settle()
     test.workload = start_workload(test)
 
