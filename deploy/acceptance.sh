@@ -27,9 +27,9 @@ END
 repository=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 export PYTHONPATH=$repository/tests/kubernetes:$repository/tests/harness
 
-case "${1:-}" in
-  --help | -h) usage ;;
-  --list) python3 -m acceptance --list ;;
+case " $* " in
+  *' --help '* | *' -h '*) usage ;;
+  *' --list '*) python3 -m acceptance --list ;;
   *)
     if [ -z "${STOA_WORKLOAD_PROGRAM:-}" ]; then
       export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$repository/target}

@@ -48,7 +48,34 @@ def test_without_consent_it_only_reads_the_kubeconfig(tmp_path, answer):
     assert done.returncode == 1
     assert "The current context is production" in done.stdout
     assert ("Nothing was changed" if answer else "pass --yes") in done.stderr
-    assert all("config" in call.split() for call in (tmp_path / "calls").read_text().splitlines())
+    assert all({"config", "template"} & set(call.split()) for call in (tmp_path / "calls").read_text().splitlines())
+
+
+@pytest.mark.parametrize(
+    ("context", "values", "message"),
+    [
+        ("", "{}", "there is no current context"),
+        ("absent", "{}", "cannot locate context absent"),
+        ("closed", "image: [", "mine.yaml"),
+        ("closed", "image: {pullPolicy: Sometimes}", "pullPolicy"),
+        ("closed", "{}", "127.0.0.1:1 was refused"),
+    ],
+)
+def test_a_mistake_is_named_before_anything_is_created(need, tmp_path, context, values, message):
+    need("kubectl"), need("helm")
+    config = {
+        "current-context": context,
+        "contexts": [{"name": "closed", "context": {"cluster": "closed"}}],
+        "clusters": [{"name": "closed", "cluster": {"server": "http://127.0.0.1:1"}}],
+    }
+    (tmp_path / "config").write_text(json.dumps(config))
+    (tmp_path / "mine.yaml").write_text(values)
+    env = os.environ | {"KUBECONFIG": str(tmp_path / "config"), "STOA_WORKLOAD_PROGRAM": "/bin/sh"}
+    command = [REPOSITORY / "deploy/acceptance.sh", "--yes", "--values", tmp_path / "mine.yaml"]
+    done = subprocess.run(command, env=env, capture_output=True, text=True)
+    assert done.returncode == 1
+    assert message in done.stderr
+    assert "Traceback" not in done.stderr
 
 
 def test_production_values_reach_nothing_outside_the_namespace(need, tmp_path):
@@ -82,6 +109,13 @@ def test_zones_may_stop_in_turn_but_not_together(pods):
 def test_a_container_must_not_fail(pods, state, message):
     with pytest.raises(AssertionError, match=message):
         pods.observe("MODIFIED", node("a-0", False, **state))
+
+
+def test_a_missing_image_fails_at_once(pods):
+    pod = node("a-2", False)
+    pod["status"]["containerStatuses"][0]["state"] = {"waiting": {"reason": "ImagePullBackOff", "message": "absent"}}
+    with pytest.raises(AssertionError, match="a-2 cannot get its image: absent"):
+        pods.observe("ADDED", pod)
 
 
 def test_a_deliberate_kill_does_not_excuse_an_oom_kill(pods):

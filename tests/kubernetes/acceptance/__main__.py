@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import re
 import shutil
 import signal
 import sys
@@ -17,6 +18,8 @@ from kubernetes_cluster.api import Json
 from . import steps, user_values
 from .faults import FAULTS
 from .namespace import Namespace
+from .pods import Pods
+from .release import Release
 from .scenario import Scenario
 
 STEPS = {step.__name__: step for step in steps.ALL}
@@ -33,20 +36,16 @@ def main() -> None:
     if missing := [name for name in ("kubectl", "helm") if not shutil.which(name)]:
         sys.exit(f"error: cannot find {', '.join(missing)}")
     try:
-        context = tools.run("kubectl", "config", "current-context").strip()
-        values, ignored = user_values.select(user_values.read(options.values))
+        namespace, values = prepare(options)
     except tools.CommandError as error:
         sys.exit(f"error: {error}")
-    if ignored:
-        print(f"The test ignores these values: {', '.join(ignored)}")
-    namespace = Namespace(context)
-    if not options.yes:
-        confirm(context, namespace)
+    except EOFError, KeyboardInterrupt:
+        sys.exit("\nNothing was changed.")
     # So that the namespace is also removed after these.
     for number in (signal.SIGHUP, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
     start = time.monotonic()
-    print(f"Context {context}, namespace {namespace.name}")
+    print(f"Namespace {namespace.name}")
     run(options, namespace, values)
     print(f"Passed in {time.monotonic() - start:.0f} s")
 
@@ -66,13 +65,31 @@ def parse_options() -> argparse.Namespace:
         options.workload = Path(os.environ["STOA_WORKLOAD_PROGRAM"])
         if missing := [path for path in (options.chart, options.workload, *options.values) if not path.exists()]:
             parser.error(f"{missing[0]} does not exist")
+        if not options.workload.read_bytes().startswith(b"\x7fELF"):
+            parser.error(f"STOA_WORKLOAD_PROGRAM must run in the image, but {options.workload} is no Linux program")
     return options
 
 
-def confirm(context: str, namespace: Namespace) -> None:
-    """Reads only the kubeconfig."""
+def prepare(options: argparse.Namespace) -> tuple[Namespace, Json]:
+    """Returns the namespace to create and the user's values. It sends no request before the user agrees."""
+    context = tools.run("kubectl", "config", "view", "--output=jsonpath={.current-context}").strip()
+    if not context:
+        sys.exit("error: there is no current context; set KUBECONFIG, or run `kubectl config use-context`")
+    namespace = Namespace(context)
     server = namespace.kubectl("config", "view", "--minify", "--output=jsonpath={.clusters[0].cluster.server}")
+    values, ignored = user_values.select(user_values.read(options.values))
+    nodes = Release(namespace, Pods(), options.chart, values).render("templates/nodes.yaml")
     print(f"The current context is {context}, at {server}.")
+    print("The image is", *set(re.findall(r"(?m)^ *image: (.*)", nodes)))
+    if ignored:
+        print(f"The test ignores these values: {', '.join(ignored)}")
+    if not options.yes:
+        confirm(namespace)
+    namespace.kubectl("get", "--raw=/version")
+    return namespace, values
+
+
+def confirm(namespace: Namespace) -> None:
     print(f"The test creates the namespace {namespace.name}, with seven volumes, and a ClusterRole with its binding.")
     print("It deletes them when it ends.")
     if not sys.stdin.isatty():

@@ -5,6 +5,7 @@ from kubernetes_cluster.dns import is_ready
 
 COMPONENT_LABEL = "app.kubernetes.io/component"
 KILLED = 128 + 9
+_IMAGE_ERRORS = ("ErrImageNeverPull", "ImagePullBackOff", "InvalidImageName")
 
 
 def component_of(pod: Json) -> str:
@@ -53,6 +54,8 @@ class Pods:
     def _check_container(self, pod: Json, container: Json) -> None:
         name = pod["metadata"]["name"]
         assert not container["restartCount"], f"{name} restarted: {container.get('lastState')}"
+        waiting = container["state"].get("waiting", {})
+        assert waiting.get("reason") not in _IMAGE_ERRORS, f"{name} cannot get its image: {waiting.get('message')}"
         end = container["state"].get("terminated")
         # The kubelet reports this reason for a container that it never started.
         if end and end.get("reason") != "ContainerStatusUnknown":
