@@ -22,7 +22,7 @@ Each stage first runs the earlier ones, unless their results in target/kubelet a
 Environment:
   STOA_MACHINES  The number of machines, from 1 to 3. Each needs two cores of its own [default: 1]
 
-Needs Linux on x86-64, root, Go, what deploy/e2e.sh needs, and Debian's debootstrap, e2fsprogs and qemu-system-x86.
+Needs Linux on x86-64, root, Go, what deploy/e2e.sh needs, debootstrap, e2fsprogs, and QEMU 10 or later.
 END
 }
 
@@ -126,7 +126,9 @@ build_images() {
 }
 
 up() {
-  command -v qemu-system-x86_64 >/dev/null || fail 'qemu-system-x86_64 is not installed'
+  # With version 7.2, both cores of a machine can loop forever when its first pods start.
+  [[ $(qemu-system-x86_64 --version) == *' version '[1-9][0-9]* ]] ||
+    fail 'qemu-system-x86_64 must have version 10 or later. Debian 12 has it in bookworm-backports'
   images
   # This process becomes the one that holds the sandbox's namespaces.
   echo $$ >"$cache/pid"
