@@ -11,10 +11,16 @@ from figures import measurements, pages
 from figures.benchmarks import BENCHMARKS, Benchmark
 from figures.figure import Figure, Target
 from figures.outputs import MissingFigureError, Report
-from figures.run import RESULTS, Run, RunError, clean_commit
+from figures.run import RESULTS, ROOT, Run, RunError, clean_commit
 
 MISSED = Figure(2.5, "s", "restart time", Target("<=", 2.0, False))
 BUSY = "the client had its core for 93 % of the time"
+
+
+def test_the_pages_have_the_figures_of_the_results_file():
+    assert (ROOT / RESULTS).exists(), "run benches/figures run"
+    for page, text in pages.render(json.loads((ROOT / RESULTS).read_text()), ROOT).items():
+        assert (ROOT / page).read_text() == text, "edit docs/site/templates/figures, and run benches/figures render"
 
 
 @pytest.mark.parametrize(
