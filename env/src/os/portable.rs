@@ -79,6 +79,9 @@ pub(crate) fn enlarge_buffers(socket: &OwnedFd, bytes: usize) {
     }
 }
 
+/// Does nothing, because small buffers are enough for development.
+pub(crate) fn warn_of_small_buffers(_socket: &UdpSocket, _bytes: usize) {}
+
 /// Fails if another socket accepts TCP connections to this loopback address. Call it before binding with
 /// `SO_REUSEADDR`, with which macOS would take over the connections of a program that listens on all addresses.
 pub fn check_no_listener(addr: SocketAddr) -> io::Result<()> {

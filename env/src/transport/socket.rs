@@ -57,20 +57,23 @@ const BACKLOG: i32 = 4_096;
 /// Binds `addr` for UDP and TCP. A TCP failure is only logged, because clients can fall back to QUIC.
 pub(super) fn bind_both(addr: SocketAddr, buffer_bytes: usize) -> Result<(UdpSocket, Option<TcpListener>), BindError> {
     let mut retries = if addr.port() == 0 { PORT_RETRIES_MAX } else { 0 };
-    loop {
+    let (socket, listener) = loop {
         let socket = bind_udp(addr, buffer_bytes)?;
         match socket.local_addr().and_then(bind_tcp) {
-            Ok(listener) => return Ok((socket, Some(listener))),
+            Ok(listener) => break (socket, Some(listener)),
             Err(_) if retries > 0 => retries -= 1,
             Err(error) => {
                 tracing::warn!(
                     %addr, %error,
                     "cannot bind the TCP port; clients fall back to QUIC, which is less efficient"
                 );
-                return Ok((socket, None));
+                break (socket, None);
             }
         }
-    }
+    };
+    // Clients prefer TCP, and with the usual limits of Linux, every command would print this.
+    os::warn_of_small_buffers(&socket, buffer_bytes);
+    Ok((socket, listener))
 }
 
 fn bind_tcp(addr: SocketAddr) -> io::Result<TcpListener> {
@@ -108,4 +111,47 @@ fn open(addr: SocketAddr, kind: SocketType) -> Result<OwnedFd, Errno> {
     }
     bind(&socket, &addr)?;
     Ok(socket)
+}
+
+#[cfg(all(test, target_os = "linux", not(feature = "portable")))]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tracing::span::{Attributes, Id, Record};
+    use tracing::{Event, Level, Metadata, Subscriber};
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Warnings(AtomicUsize);
+
+    impl Subscriber for Warnings {
+        fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+            *metadata.level() == Level::WARN
+        }
+        fn event(&self, _: &Event<'_>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+        fn new_span(&self, _: &Attributes<'_>) -> Id {
+            Id::from_u64(1)
+        }
+        fn record(&self, _: &Id, _: &Record<'_>) {}
+        fn record_follows_from(&self, _: &Id, _: &Id) {}
+        fn enter(&self, _: &Id) {}
+        fn exit(&self, _: &Id) {}
+    }
+
+    #[tokio::test]
+    async fn only_a_node_warns_of_small_buffers() {
+        // Linux grants at most half of this, even to root.
+        let too_large = i32::MAX as usize;
+        let (warnings, loopback) = (Arc::<Warnings>::default(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+        let _installed = tracing::subscriber::set_default(warnings.clone());
+        bind_both(loopback, too_large).unwrap();
+        assert_eq!(warnings.0.load(Ordering::Relaxed), 1);
+        bind_both(loopback, 1 << 16).unwrap();
+        bind_any(too_large).unwrap();
+        assert_eq!(warnings.0.load(Ordering::Relaxed), 1);
+    }
 }

@@ -5,13 +5,12 @@ mod memory_limit;
 mod scheduling;
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{self as unix, UnixDatagram};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 pub use mapping::{HeapMapping, lock_mapped_files};
 use memmap2::{Advice, Mmap, MmapMut};
@@ -50,17 +49,19 @@ pub(crate) fn socket(family: AddressFamily, kind: SocketType) -> Result<OwnedFd,
 
 /// Requests socket buffers of this size, beyond the system limit if the process has the privilege.
 pub(crate) fn enlarge_buffers(socket: &OwnedFd, bytes: usize) {
-    // Errors only mean missing permission or too large a size. The actual sizes are checked below.
+    // Errors only mean missing permission or too large a size.
     let _receive = sockopt::set_socket_recv_buffer_size_force(socket, bytes)
         .or_else(|_| sockopt::set_socket_recv_buffer_size(socket, bytes));
     let _send = sockopt::set_socket_send_buffer_size_force(socket, bytes)
         .or_else(|_| sockopt::set_socket_send_buffer_size(socket, bytes));
+}
+
+/// Logs a warning with the remedy if [`enlarge_buffers`] was not granted this size.
+pub(crate) fn warn_of_small_buffers(socket: &UdpSocket, bytes: usize) {
     // Linux reports twice the usable size, to account for its own overhead.
     let receive = sockopt::socket_recv_buffer_size(socket).unwrap_or(0) / 2;
     let send = sockopt::socket_send_buffer_size(socket).unwrap_or(0) / 2;
-    // A container cannot raise these limits, and a node opens a socket for each of its internal clients.
-    static HAS_WARNED: AtomicBool = AtomicBool::new(false);
-    if (receive < bytes || send < bytes) && !HAS_WARNED.swap(true, Ordering::Relaxed) {
+    if receive < bytes || send < bytes {
         tracing::warn!(
             target: "stoa_env::transport::socket",
             asked = bytes,
