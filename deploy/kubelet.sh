@@ -20,7 +20,7 @@ Each stage first runs the earlier ones, unless their results in target/kubelet a
   enter   Run a command with the cluster of a running `up`
 
 Environment:
-  STOA_MACHINES  The number of machines, from 1 to 3. Each needs two cores of its own [default: 1]
+  STOA_MACHINES  The number of machines, from 1 to 3 [default: 1]
 
 Needs Linux on x86-64, root, Go, what deploy/e2e.sh needs, debootstrap, e2fsprogs, and QEMU 10 or later.
 END
