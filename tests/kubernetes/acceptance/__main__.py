@@ -41,9 +41,10 @@ def main() -> None:
         sys.exit(f"error: {error}")
     except EOFError, KeyboardInterrupt:
         sys.exit("\nNothing was changed.")
-    # So that the namespace is also removed after these.
+    # So that the namespace is also removed after these. Under `nohup`, the test continues instead.
     for number in (signal.SIGHUP, signal.SIGTERM):
-        signal.signal(number, signal.default_int_handler)
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, signal.default_int_handler)
     start = time.monotonic()
     print(f"Namespace {namespace.name}")
     run(options, namespace, values)
