@@ -80,6 +80,10 @@ async fn nodes_that_come_back_under_other_addresses_are_found() -> anyhow::Resul
     let found = read(&client, &ITEMS.collect::<Vec<_>>(), None).await?;
     ensure!(found.values().all(|units| *units == 2), "{found:?}");
     write(&client, 3).await?;
+    for node in &nodes {
+        let log = cluster.log(*node)?;
+        ensure!(!log.contains("identity mismatch"), "node {node} took a peer for another cluster's:\n{log}");
+    }
     cluster.stop().await;
     Ok(())
 }

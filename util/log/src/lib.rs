@@ -51,12 +51,19 @@ pub fn run(style: Style, default_filter: &str, program: impl FnOnce() -> anyhow:
                 (_, LogFormat::Text) => "error: ",
                 (_, LogFormat::Json) => "",
             };
-            log.put(&format.line(Level::ERROR, &format!("{prefix}{error:#}")));
+            log.put(&format.line(Level::ERROR, &format!("{prefix}{}", with_causes(&error))));
             ExitCode::FAILURE
         }
     }));
     log.flush(FLUSH_LIMIT);
     outcome.unwrap_or_else(|panic| resume_unwind(panic))
+}
+
+/// Like `{error:#}`, but leaves out a cause that its error's message already quotes.
+fn with_causes(error: &anyhow::Error) -> String {
+    let mut messages: Vec<String> = error.chain().map(ToString::to_string).collect();
+    messages.dedup_by(|cause, message| message.contains(cause.as_str()));
+    messages.join(": ")
 }
 
 fn start(style: Style, default_filter: &str, format: LogFormat) -> Log {
@@ -121,6 +128,13 @@ mod tests {
         let json = log("json");
         assert_eq!((json.lines().count(), json.matches(&escaped).count() >= 4, json.is_ascii()), (2, true, true));
         assert!(json.lines().all(|line| serde_json::from_str::<Value>(line).unwrap()["message"] == TEXT), "{json}");
+    }
+
+    #[test]
+    fn a_cause_is_printed_once() {
+        let error = anyhow::anyhow!("disk full").context("cannot write (disk full)").context("cannot start");
+        assert_eq!(with_causes(&error), "cannot start: cannot write (disk full)");
+        assert_eq!(with_causes(&anyhow::anyhow!("disk full").context("cannot write")), "cannot write: disk full");
     }
 
     #[test]

@@ -97,7 +97,7 @@ impl Metadata {
                     infos.push(response.node);
                 }
                 Err(error) => {
-                    self.identity_check.record_failure(member.node, &error, self.ctx.now());
+                    self.record_failed_call(member.node, &error).await;
                     missing = Some(error.to_string());
                 }
             }
@@ -295,7 +295,7 @@ async fn join_step(metadata: &Arc<Metadata>) {
                 Ok(_) => Ok(()),
                 Err(CallError::Refused(error)) if error.code != ErrorCode::WrongCluster => Err(error),
                 Err(error) => {
-                    metadata.identity_check.record_failure(to, &error, metadata.ctx.now());
+                    metadata.record_failed_call(to, &error).await;
                     Err(ErrorBody::new(ErrorCode::NoQuorum, error.to_string()))
                 }
             },

@@ -50,7 +50,7 @@ impl IdentityCheck {
     }
 
     /// Records a failed call. If the error shows an identity mismatch, it is logged once per peer.
-    pub(crate) fn record_failure(&self, node: NodeId, error: &CallError, now: BootTime) {
+    fn record_failure(&self, node: NodeId, error: &CallError, now: BootTime) {
         let Some(why) = mismatch(error) else { return tracing::debug!(to = node.0, %error, "no response") };
         let mut results = lock(&self.0);
         results.since.get_or_insert(now);
@@ -85,6 +85,16 @@ impl IdentityCheck {
 impl Results {
     fn describe(&self) -> String {
         self.mismatches.values().cloned().collect::<Vec<_>>().join("; ")
+    }
+}
+
+impl Metadata {
+    /// Records a failed handshake or join. It shows no mismatch if another node of this cluster has the peer's address.
+    pub(super) async fn record_failed_call(&self, to: NodeId, error: &CallError) {
+        match mismatch(error).is_some() && ping(&self.ctx.env.peers, to, PING_TIMEOUT).await.is_ok() {
+            true => self.identity_check.record_match(to),
+            false => self.identity_check.record_failure(to, error, self.ctx.now()),
+        }
     }
 }
 

@@ -27,7 +27,7 @@ pub struct DataDir {
 #[allow(missing_docs, reason = "the messages describe the fields")]
 pub enum DataDirError {
     /// It cannot be created or written to.
-    #[error("the data directory {}: {source}", path.display())]
+    #[error("the data directory {}: {source}{}", path.display(), remedy(source))]
     Io { path: PathBuf, source: std::io::Error },
     /// Another process holds the lock.
     #[error(
@@ -36,6 +36,13 @@ pub enum DataDirError {
         path.display()
     )]
     InUse { path: PathBuf, holder: String },
+}
+
+fn remedy(error: &std::io::Error) -> &'static str {
+    match error.kind() {
+        std::io::ErrorKind::PermissionDenied => "; the directory and its files must be writable by this process's user",
+        _ => "",
+    }
 }
 
 impl DataDir {
