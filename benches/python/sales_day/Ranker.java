@@ -15,15 +15,19 @@ import java.util.concurrent.ArrayBlockingQueue;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.locks.LockSupport;
+import java.util.stream.IntStream;
 import stoa.client.Answer;
+import stoa.client.FeatureLogger;
+import stoa.client.LogEntry;
 import stoa.client.Pem;
 import stoa.client.Read;
 import stoa.client.StoaClient;
 
-/** The Java ranker of the sales day. It only reads and records; rankers.py describes its arguments and files. */
+/** The Java ranker of the sales day. It reads, logs and records; rankers.py describes its arguments and files. */
 final class Ranker {
     private static final Duration DEADLINE = Duration.ofSeconds(2);
     private static final int WARM_UP_READS = 100;
+    private static final int SHOWN_EVERY = 5;
     /** Reads that are not yet recorded. Beyond this, new ones are sent late, which counts as latency. */
     private static final int PENDING_MAX = 16_384;
 
@@ -39,7 +43,8 @@ final class Ranker {
         LongBuffer requests = ByteBuffer.wrap(Files.readAllBytes(Path.of(arguments[3])))
                 .order(ByteOrder.LITTLE_ENDIAN)
                 .asLongBuffer();
-        try (StoaClient client = connect()) {
+        try (StoaClient client = connect();
+                FeatureLogger logger = client.logger(arguments[0])) {
             Thread recorder = new Thread(() -> save(Path.of(arguments[4])));
             recorder.start();
             warmUp(client, Read.view(arguments[0]).key("customer_id", 0).keys("product_id", new long[candidates]));
@@ -54,10 +59,11 @@ final class Ranker {
                 while (nowUs() < dueUs) {
                     LockSupport.parkNanos((dueUs - nowUs()) * 1_000);
                 }
-                pending.put(record(client, read, new float[candidates * features], dueUs));
+                pending.put(record(client, logger, read, new float[candidates * features], dueUs));
             }
             pending.put(CompletableFuture.completedFuture(null));
             recorder.join();
+            System.err.println(logger.flush());
         }
     }
 
@@ -87,12 +93,20 @@ final class Ranker {
         new Thread(follow).start();
     }
 
-    private static CompletableFuture<byte[]> record(StoaClient client, Read read, float[] matrix, long dueUs) {
+    private static CompletableFuture<byte[]> record(
+            StoaClient client, FeatureLogger logger, Read read, float[] matrix, long dueUs) {
         long sentUs = nowUs();
-        var filled = client.readAsync(read, DEADLINE).thenAccept(answer -> fill(answer, matrix));
+        String requestId = "Java-" + dueUs;
+        var filled = client.readAsync(read, DEADLINE).thenAccept(answer -> {
+            try (answer) {
+                fill(answer, matrix);
+                logger.log(answer, LogEntry.of(requestId).shown(shown(answer.rows())));
+            }
+        });
         return filled.handle((nothing, error) -> {
-            ByteBuffer record = ByteBuffer.allocate(32 + 4 * matrix.length).order(ByteOrder.LITTLE_ENDIAN);
+            ByteBuffer record = ByteBuffer.allocate(40 + 4 * matrix.length).order(ByteOrder.LITTLE_ENDIAN);
             record.putLong(dueUs).putLong(sentUs).putLong(nowUs()).putLong(error == null ? 0 : 1);
+            record.putLong(error == null && logger.samples(requestId) ? 1 : 0);
             if (error != null) {
                 System.err.println("the read at " + sentUs + " failed: " + error);
                 Arrays.fill(matrix, Float.NaN);
@@ -103,12 +117,15 @@ final class Ranker {
     }
 
     private static void fill(Answer answer, float[] matrix) {
-        try (answer) {
-            if (!answer.isComplete()) {
-                throw new IllegalStateException("incomplete response");
-            }
-            answer.fill(matrix, Float.NaN);
+        if (!answer.isComplete()) {
+            throw new IllegalStateException("incomplete response");
         }
+        answer.fill(matrix, Float.NaN);
+    }
+
+    private static int[] shown(int candidates) {
+        return IntStream.iterate(0, row -> row < candidates, row -> row + SHOWN_EVERY)
+                .toArray();
     }
 
     private static void save(Path path) {

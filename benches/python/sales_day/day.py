@@ -45,6 +45,7 @@ class Day:
             "Zone lost": self.zone_lost,
             "Restarts": self.restarts,
             "Erasure": self.erasure,
+            "Restore": self.restore,
         }
         self.phase_seconds = options.minutes * 60 / len(self.script)
         self.commands: dict[str, Span] = {}
@@ -69,7 +70,7 @@ class Day:
         time.sleep(1)  # The rankers have yet to see the last orders.
         recordings = [ranker.finish() for ranker in self.rankers]
         self.commands["bad_load"] = switch_of(self.commands["bad_load"], recordings)
-        model = Model(orders, self.shop.erased, **self.commands)
+        model = Model(orders, self.shop.erased, self.shop.overwritten, **self.commands)
         parcels = map(np.array, (self.parcels.acknowledged, self.parcels.failed, self.parcels.failures))
         return Record(self.shop, phases, model, recordings, self.orders.duplicates, *parcels)
 
@@ -187,6 +188,15 @@ class Day:
         self.command("erasure", "forget", "customer", "--file", requests, "--purge", "--yes")
         self.orders.replay_closed_accounts()
         self.nodes.must("backup", self.deployment.backups)
+
+    def restore(self) -> None:
+        customers = self.shop.overwritten
+        wrong = self.file("faulty", 0, customer_id=customers, **shop.profile(customers, shop.BAD_LOAD))
+        self.command("faulty_job", "load", "shop/profiles@1", wrong)
+        time.sleep(max(3, self.phase_seconds / 10))
+        # The morning's backup still has the erased customers.
+        options = "--backup", 1, "--group", "shop/profiles@1", "--overwrite", "--no-in-place", "--yes"
+        self.command("restore", "restore", self.deployment.backups, *options)
 
     # Helpers of the phases
 

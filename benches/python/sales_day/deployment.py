@@ -23,7 +23,7 @@ from .writers import TOPICS
 HERE = Path(__file__).parent
 PARTITIONS, KAFKA_PARTITIONS = 12, 4
 # In production these have their own machines. Here they get a lower priority.
-BATCH_COMMANDS = ("archive", "backup", "forget", "load")
+BATCH_COMMANDS = ("archive", "backup", "forget", "load", "restore")
 # The priority of a node's read threads.
 RANKER_NICENESS = -5
 COMMAND_SECONDS_MAX = 1_800

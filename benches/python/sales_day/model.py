@@ -83,9 +83,12 @@ class Ledger:
 class Model:
     orders: Array
     erased: Array
+    overwritten: Array
     bad_load: Span
     rollback: Span
     erasure: Span
+    faulty_job: Span
+    restore: Span
 
     def __post_init__(self) -> None:
         self.ledgers = {group: Ledger(group, self.orders) for group in shop.TOTALS}
@@ -111,8 +114,13 @@ class Model:
             expected = shop.profile(rows.customer, load)
             return np.asarray(np.all([rows.values[name] == expected[name] for name in expected], axis=0))
 
-        may_be_good = ~_must_see(rows, self.bad_load) | _may_see(rows, self.rollback)
-        may_be_bad = _may_see(rows, self.bad_load) & ~_must_see(rows, self.rollback)
+        overwritten = np.isin(rows.customer, self.overwritten)
+        may_be_good = ~(
+            _must_be_between(rows, self.bad_load, self.rollback)
+            | overwritten & _must_be_between(rows, self.faulty_job, self.restore)
+        )
+        may_be_bad = _may_be_between(rows, self.bad_load, self.rollback)
+        may_be_bad |= overwritten & _may_be_between(rows, self.faulty_job, self.restore)
         right = may_be_good & is_from(shop.GOOD_LOAD) | may_be_bad & is_from(shop.BAD_LOAD)
         return Verdict(right, may_be_good != may_be_bad)
 
@@ -153,3 +161,11 @@ def _may_see(rows: Rows, command: Span) -> Array:
 
 def _must_see(rows: Rows, command: Span) -> Array:
     return rows.sent > command.end + REPLICA_LAG_MAX
+
+
+def _may_be_between(rows: Rows, change: Span, undo: Span) -> Array:
+    return _may_see(rows, change) & ~_must_see(rows, undo)
+
+
+def _must_be_between(rows: Rows, change: Span, undo: Span) -> Array:
+    return _must_see(rows, change) & ~_may_see(rows, undo)

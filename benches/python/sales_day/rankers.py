@@ -2,6 +2,7 @@
 
 A ranker's arguments are VIEW CANDIDATES FEATURES REQUESTS RECORDS. It cycles through the file REQUESTS, which has a
 customer and the candidate products for each read, as little-endian int64. It writes a `RECORD` for each read, in order.
+It logs the rows `shop.SHOWN` of each response, with the request ID NAME-DUE, and records whether that was in the sample.
 Each line of its standard input sets the microseconds between reads, and it exits when the input ends.
 """
 
@@ -15,9 +16,8 @@ import numpy as np
 from .model import SECOND, Rows
 from .shop import CANDIDATES, FEATURES, VIEW, Array
 
-RECORD = np.dtype(
-    [*((name, "<i8") for name in ("due", "sent", "done", "failed")), ("values", "<f4", (CANDIDATES, len(FEATURES)))]
-)
+HEADER = ("due", "sent", "done", "failed", "sampled")
+RECORD = np.dtype([*((name, "<i8") for name in HEADER), ("values", "<f4", (CANDIDATES, len(FEATURES)))])
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 
-from . import checks, timeline
+from . import checks, feature_log, timeline
 from .checks import Check
 from .day import Day
 from .deployment import Deployment
@@ -39,9 +39,10 @@ def rehearse(options: Options, installed: Path) -> bool:
         writes = shown(checks.writes(record, deployment.client))
         replicas = shown(checks.replicas(deployment.nodes.digests))
         training = shown(checks.training(record, deployment.client, options.labels))
+        log = shown(feature_log.compare(record, deployment.client))
         deployment.nodes.must("backup", "verify", deployment.backups)
 
-        outcomes = reads, values, writes, replicas, training
+        outcomes = reads, values, writes, replicas, training, log
         passed = all(check.passed() for check in outcomes)
         results = {
             "passed": passed,

@@ -22,6 +22,8 @@ PERSONAL = (*PROFILE, *TOTALS["customer_orders"], *TOTALS["brand_orders"], "head
 CANDIDATES = 50
 # The first products are in every request, so the reads show when each of their orders became visible.
 DEALS = 12
+# The rankers log every fifth candidate.
+SHOWN = np.arange(0, CANDIDATES, 5)
 BRANDS = 100
 GUEST = -1
 GOOD_LOAD, BAD_LOAD = 0, 1
@@ -43,6 +45,11 @@ class Shop:
     @property
     def erased(self) -> Array:
         return self.regulars[::10]
+
+    @property
+    def overwritten(self) -> Array:
+        """The customers whose profiles a faulty job overwrites. None of them is erased."""
+        return self.regulars[1::2]
 
     def pick_customers(self, random: np.random.Generator, count: int) -> Array:
         anyone = random.integers(self.customers, size=count)

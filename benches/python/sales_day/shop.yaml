@@ -120,6 +120,7 @@ features:
   - {group: shop/product_sales@1, feature: sales_1m}
 on_demand:
   - {name: headroom, expression: "budget - price"}
+logging: {sample: 0.2}
 ---
 {kind: project, name: lab, quota: {memory_mib: 8, requests_per_s: 20}}
 ---

@@ -1,4 +1,4 @@
-//! The Rust ranker of the sales day. It only reads and records; `benches/python/sales_day/rankers.py` describes its files.
+//! The Rust ranker of the sales day. It reads, logs and records; `benches/python/sales_day/rankers.py` describes its files.
 #![allow(clippy::disallowed_methods)] // benchmarks are not simulated
 
 use std::fs::File;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
 use clap::Args;
-use stoa_client::{ReadOptions, Rows, View};
+use stoa_client::{LogEntry, LogOptions, Logger, ReadOptions, Rows, View};
 use stoa_env::{Clock, RealClock, RealTransport};
 use stoa_runtime::cli::Connect;
 use tokio::task::JoinHandle;
@@ -20,6 +20,7 @@ use tokio::task::JoinHandle;
 const DEADLINE: Duration = Duration::from_secs(2);
 /// Reads that are not yet recorded. Beyond this, new ones are sent late, which counts as latency.
 const PENDING_MAX: usize = 16_384;
+const SHOWN_EVERY: usize = 5;
 
 /// Options of `stoa-bench ranker`.
 #[derive(Debug, Args)]
@@ -39,7 +40,9 @@ impl Ranker {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let _context = runtime.enter();
         let client = runtime.block_on(self.connect.client())?;
-        let view = Arc::new(runtime.block_on(client.view(&self.view))?);
+        let view = runtime.block_on(client.view(&self.view))?;
+        let logger = runtime.block_on(view.logger(LogOptions::default()))?;
+        let reader = Arc::new(Reader { view, logger, features: self.features });
         let requests = std::fs::read(&self.requests)?;
         let mut file = BufWriter::new(File::create(&self.records)?);
         let (pending, reads) = sync_channel::<JoinHandle<Vec<u8>>>(PENDING_MAX);
@@ -63,12 +66,13 @@ impl Ranker {
             let rows = rows_of(request)?;
             due_us += interval_us;
             thread::sleep(Duration::from_micros(u64::try_from(due_us - now_us()).unwrap_or(0)));
-            if pending.send(runtime.spawn(record(view.clone(), rows, self.features, due_us))).is_err() {
+            if pending.send(runtime.spawn(reader.clone().record(rows, due_us))).is_err() {
                 break;
             }
         }
         drop(pending);
         recorder.join().map_err(|_| anyhow!("the recorder panicked"))??;
+        eprintln!("{:?}", runtime.block_on(reader.logger.flush()));
         Ok(ExitCode::SUCCESS)
     }
 }
@@ -93,22 +97,32 @@ fn rows_of(request: &[u8]) -> anyhow::Result<Rows> {
     Ok(rows)
 }
 
-async fn record(view: Arc<View<RealTransport>>, rows: Rows, features: usize, due_us: i64) -> Vec<u8> {
-    let sent_us = now_us();
-    let result = read_matrix(&view, &rows).await;
-    let header = [due_us, sent_us, now_us(), i64::from(result.is_err())];
-    let values = result.unwrap_or_else(|error| {
-        eprintln!("the read at {sent_us} failed: {error:#}");
-        vec![f32::NAN; rows.len() * features]
-    });
-    header.into_iter().flat_map(i64::to_le_bytes).chain(values.into_iter().flat_map(f32::to_le_bytes)).collect()
+struct Reader {
+    view: View<RealTransport>,
+    logger: Logger<RealTransport>,
+    features: usize,
 }
 
-async fn read_matrix(view: &View<RealTransport>, rows: &Rows) -> anyhow::Result<Vec<f32>> {
-    let answer = view.get(rows, &ReadOptions { deadline: DEADLINE, ..ReadOptions::default() }).await?;
-    ensure!(answer.is_complete(), "incomplete response: {:?}", answer.failure());
-    let columns: Vec<_> = answer.columns().collect();
-    answer.matrix(&columns, f32::NAN).context("a feature is not a number")
+impl Reader {
+    async fn record(self: Arc<Self>, rows: Rows, due_us: i64) -> Vec<u8> {
+        let (sent_us, request_id) = (now_us(), format!("Rust-{due_us}"));
+        let result = self.read_and_log(&rows, &request_id).await;
+        let is_sampled = result.is_ok() && self.logger.samples(&request_id);
+        let header = [due_us, sent_us, now_us(), i64::from(result.is_err()), i64::from(is_sampled)];
+        let values = result.unwrap_or_else(|error| {
+            eprintln!("the read at {sent_us} failed: {error:#}");
+            vec![f32::NAN; rows.len() * self.features]
+        });
+        header.into_iter().flat_map(i64::to_le_bytes).chain(values.into_iter().flat_map(f32::to_le_bytes)).collect()
+    }
+
+    async fn read_and_log(&self, rows: &Rows, request_id: &str) -> anyhow::Result<Vec<f32>> {
+        let answer = self.view.get(rows, &ReadOptions { deadline: DEADLINE, ..ReadOptions::default() }).await?;
+        ensure!(answer.is_complete(), "incomplete response: {:?}", answer.failure());
+        self.logger.log(rows, &answer, &LogEntry::new(request_id).shown((0..rows.len()).step_by(SHOWN_EVERY)))?;
+        let columns: Vec<_> = answer.columns().collect();
+        answer.matrix(&columns, f32::NAN).context("a feature is not a number")
+    }
 }
 
 fn now_us() -> i64 {
