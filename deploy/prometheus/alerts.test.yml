@@ -16,7 +16,7 @@ tests:
           - exp_labels: {severity: critical, job: stoa, instance: ill}
             exp_annotations:
               summary: ill is not responding.
-              description: Restore the node before a second one fails. If it is gone for good, drain and remove it.
+              description: Restart the node, with an empty data directory if its disk is lost. Do not stop nodes in other zones.
               runbook: docs/operations/runbook.md#stoanodedown
 
   # The pod `ill` is pending from minute 5. Its node is removed at minute 15, and all pods are pending from minute 20,
@@ -35,7 +35,7 @@ tests:
           - exp_labels: {severity: critical, job: stoa}
             exp_annotations:
               summary: A node without a scrape target is not responding.
-              description: Restore the node before a second one fails. If it is gone for good, drain and remove it.
+              description: Restart the node, with an empty data directory if its disk is lost. Do not stop nodes in other zones.
               runbook: docs/operations/runbook.md#stoanodedown
       - {alertname: StoaPeersUnreachable, eval_time: 10m, exp_alerts: []}
       - {alertname: StoaNodeDown, eval_time: 16m, exp_alerts: []}

@@ -12,7 +12,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ or $labels.instance `A node without a scrape target` }} is not responding."
-          description: Restore the node before a second one fails. If it is gone for good, drain and remove it.
+          description: Restart the node, with an empty data directory if its disk is lost. Do not stop nodes in other zones.
           runbook: docs/operations/runbook.md#stoanodedown
 
       - alert: StoaNodeNotReady

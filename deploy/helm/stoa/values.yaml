@@ -285,6 +285,8 @@ alerts:
   # Names of alerts to leave out. List `StoaBackupOld` unless you back up daily, and `StoaCertificateEnds` if
   # `tls.validity` is 42 days or less.
   disabled: []
+  # Where your copy of the runbook is. Each alert then has a `runbook_url` that leads to its section.
+  runbookUrl: ""
 
 ### Backups
 ##

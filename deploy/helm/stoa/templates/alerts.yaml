@@ -7,6 +7,10 @@
     {{- $rules := list -}}
     {{- range $group.rules -}}
       {{- $unknown = without $unknown .alert -}}
+      {{- if $.Values.alerts.runbookUrl -}}
+        {{- $url := regexReplaceAllLiteral "^[^#]*" .annotations.runbook $.Values.alerts.runbookUrl -}}
+        {{- $_ := set .annotations "runbook_url" $url -}}
+      {{- end -}}
       {{- if not (has .alert $.Values.alerts.disabled) -}}
         {{- $rules = append $rules (set . "expr" (include "stoa.scopedQuery" (list $ $service .expr))) -}}
       {{- end -}}
