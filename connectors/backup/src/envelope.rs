@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! 0  7 bytes   "STOABAK"
-//! 7  u8        format version, 1 to 6
+//! 7  u8        format version
 //! 8  u8        cipher: 0 none, 1 AES-256-GCM
 //! 9  32 bytes  salt, only with a cipher
 //!    ...       a zstd frame, encrypted and followed by a 16-byte tag if there is a cipher

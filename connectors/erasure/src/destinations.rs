@@ -97,7 +97,8 @@ impl Recorded {
                     self.destinations.insert(place);
                 }
                 Err(error) => self.warnings.push(format!(
-                    "{}. Take a backup, so that a restore into a new cluster has this change",
+                    "{}. Unless the nodes keep their external record there, take a backup, so that a restore into a \
+                     new cluster has this change",
                     failed(&place, error)
                 )),
             }

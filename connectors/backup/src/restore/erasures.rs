@@ -1,5 +1,7 @@
 //! Gathers the erasures that apply to a restore, including those made after the backup.
 
+use std::path::Path;
+
 use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::about::Subject;
@@ -88,6 +90,9 @@ impl ErasurePlan {
                 Ok(found) if cluster.is_none() && found.lists.is_empty() && found.damage.is_empty() => {
                     warnings.push(format!("no erasures are recorded in {location}"));
                 }
+                Ok(_) if location.starts_with('/') && !Path::new(&location).exists() => warnings.push(format!(
+                    "the history directory {location} does not exist here; the erasures recorded there are not applied"
+                )),
                 Ok(found) => {
                     lists.extend(found.lists);
                     damage.extend(found.damage);

@@ -3,7 +3,7 @@
 mod abandon;
 mod confirm;
 
-use anyhow::{bail, ensure};
+use anyhow::{anyhow, ensure};
 use clap::Args;
 use serde_json::json;
 use stoa_backup::{
@@ -137,12 +137,7 @@ impl RestoreCommand {
             Some(time_us) => repository.find_before(time_us).await,
             None => repository.find(self.backup).await,
         };
-        let manifest = match found {
-            Err(error @ Error::Damaged { .. }) => {
-                bail!("{error}; see `stoa backup list`, and choose one with --backup")
-            }
-            found => found?,
-        };
+        let manifest = found.map_err(with_remedy)?;
         let answers = match self.yes {
             true => Answers::Yes,
             false if is_interactive() && !self.access.json => Answers::Terminal,
@@ -154,7 +149,9 @@ impl RestoreCommand {
             }
             confirm::takeover(plan, &manifest, answers)
         };
-        let client = match reach(&self.connect).await? {
+        let reached = reach(&self.connect).await?;
+        let forms_cluster = matches!(reached, Reached::Empty(_));
+        let client = match reached {
             Reached::Cluster(client) => client,
             Reached::Empty(nodes) => {
                 ensure!(!self.dry_run, "the nodes are empty, and a dry run needs a cluster; form it with `stoa init`");
@@ -162,7 +159,7 @@ impl RestoreCommand {
                 nodes.form().await?
             }
         };
-        let report = restore(&client, &repository, &manifest, &options, &ask).await.map_err(explain)?;
+        let report = restore(&client, &repository, &manifest, &options, &ask).await.map_err(with_remedy)?;
         drop(repository);
         if !self.dry_run {
             crate::recovery::rollback::confirm_switch(&client).await;
@@ -199,7 +196,10 @@ impl RestoreCommand {
         }
         for (title, changes) in [
             ("Access changes:", &report.access.changes),
-            ("Access changes that are skipped without --restore-access:", &report.access.skipped),
+            (
+                "Access changes that are skipped without --restore-access, which would undo later changes:",
+                &report.access.skipped,
+            ),
         ] {
             if !changes.is_empty() {
                 print_line(title)?;
@@ -231,7 +231,25 @@ impl RestoreCommand {
             };
             print_text(&format!("{title}\n{steps}"))?;
         }
+        if report.is_confirmed && !self.dry_run {
+            for PlannedTakeover { takeover, .. } in report.takeovers.iter().filter(|of| !of.has_aggregates) {
+                let refill = format!("stoa history refill {}", takeover.group);
+                print_line(&format!("After that, `{refill}` serves the archived writes since the backup."))?;
+            }
+        }
+        if forms_cluster {
+            print_line("Take a backup of the new cluster, and replace the API keys that are newer than this backup.")?;
+        }
         Ok(0)
+    }
+}
+
+fn with_remedy(error: Error) -> anyhow::Error {
+    match error {
+        Error::Damaged { .. } => anyhow!(
+            "{error}; see `stoa backup list`, and choose one with --backup. `stoa backup verify` checks all of its files"
+        ),
+        other => explain(other),
     }
 }
 
