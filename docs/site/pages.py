@@ -22,6 +22,8 @@ REFERENCE_SECTION = "Reference"
 # The paragraph that sends readers of the Markdown to the site.
 API_NOTE = r"The references of the HTTP.*(\n.+)*"
 IMAGES = {".png", ".svg"}
+# Files that a reader uses, and does not only read.
+DOWNLOADS = {".csv", ".ipynb", ".java", ".json", ".py", ".sh", ".tf", ".yaml", ".yml"}
 LANGUAGES = {".java": "java", ".py": "python", ".rs": "rust", ".tf": "hcl", ".yaml": "yaml", ".yml": "yaml"}
 # Matches code too, so that nothing inside it is taken for a link.
 LINK = re.compile(
@@ -78,6 +80,7 @@ def as_markdown(file: Path) -> str:
         names = subprocess.check_output(["git", "ls-files"], cwd=file, text=True).splitlines()
         return start + "".join(f"- [`{name}`]({file.name}/{name})\n" for name in names)
     fence = "`" * 8
+    start += f"{{download}}`Download this file <{file.name}>`\n\n" if file.suffix in DOWNLOADS else ""
     return f"{start}{fence}{LANGUAGES.get(file.suffix, 'text')}\n{file.read_text()}\n{fence}\n"
 
 
@@ -90,6 +93,8 @@ def copy_with_links(file: Path, output: Path) -> None:
     if file.suffix in IMAGES:
         shutil.copy(file, destination)
         return
+    if file.suffix in DOWNLOADS:
+        shutil.copy(file, destination.parent)
     targets = []
 
     def relink(link: re.Match[str]) -> str:

@@ -1,6 +1,7 @@
 """The built site in Chromium, from the file system and at the width of a phone. Run `build` first."""
 
 import shutil
+from pathlib import Path
 
 import pytest
 from playwright.sync_api import expect, sync_playwright
@@ -33,6 +34,13 @@ def test_search_finds_a_setting(page):
     page.locator("#search-results").get_by_role("link", name="Configuration reference").click()
     expect(page.locator(".highlighted").first).to_have_text("clock_drift_ppm_max")
     assert page.evaluate("document.documentElement.scrollWidth") == 375
+
+
+def test_the_alert_rules_can_be_downloaded(page):
+    page.goto(f"{SITE}/operations/monitoring.html")
+    page.get_by_role("link", name="alert rules").click()
+    link = page.get_by_role("link", name="Download this file").evaluate("link => link.href")
+    assert Path.from_uri(link).read_text() == (ROOT / "deploy/prometheus/alerts.yml").read_text()
 
 
 def test_diagrams_are_drawn(page):

@@ -191,6 +191,33 @@ def test_lost_cluster(cluster, backups, next_block, cluster_id):
 
 
 @pytest.mark.full
+def test_the_printed_refill_returns_the_writes_since_the_backup(cluster, backups):
+    fill_with_history(cluster, backups)
+    cluster.write(SCORES, {1: 11})
+    cluster.client().group(f"{SCORES}@1").history.flush()
+    cluster.lose()
+    cluster.launch(bootstrap={"nodes": 0})
+    output = cluster.until_ok("restore", backups, "--yes")
+    assert "Take a backup of the new cluster" in output
+    [refill] = re.findall("`stoa (history refill .*)`", output)
+    cluster.reads(SCORES, {1: 10})
+    until(lambda: cluster.run("history", "status"), lambda status: not status.code and "takeover" not in status.output)
+    cluster.must(*refill.split())
+    cluster.reads(SCORES, {1: 11, 2: 20})
+
+
+@pytest.mark.full
+def test_a_restore_warns_if_the_history_directory_is_not_mounted(cluster, backups, tmp_path):
+    fill(cluster, backups, history=True)
+    assert cluster.archive().code == 0
+    cluster.must("backup", backups)
+    plan = "restore", backups, "--merge", "--dry-run"
+    assert "does not exist here" not in cluster.must(*plan)
+    Path(cluster.history).rename(tmp_path / "unmounted")
+    assert "does not exist here" in cluster.must(*plan)
+
+
+@pytest.mark.full
 def test_rolled_back_volumes(cluster, backups, next_block):
     fill_with_history(cluster, backups)
     cluster.write(SCORES, {4: 40}, 60)

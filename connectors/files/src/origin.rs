@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Read};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -57,6 +57,9 @@ impl Origin {
             Self::Local => {
                 let file = fs::File::open(path)?;
                 let metadata = file.metadata()?;
+                if metadata.file_type().is_fifo() {
+                    return Err(io::Error::other("it is a pipe, and a load reads its input twice; save it to a file"));
+                }
                 let stamp = Stamp { bytes: metadata.len(), modified: metadata.modified().ok() };
                 Ok(File { handle: Handle::Local(Arc::new(file)), stamp })
             }
@@ -197,5 +200,19 @@ impl Read for Stream {
         let read = self.file.read_sequential(buffer, self.offset)?;
         self.offset += read as u64;
         Ok(read)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsRawFd;
+
+    use super::*;
+
+    #[test]
+    fn a_pipe_is_not_taken_for_an_empty_file() {
+        let (reader, _writer) = io::pipe().unwrap();
+        let opened = Origin::Local.open(Path::new(&format!("/dev/fd/{}", reader.as_raw_fd())));
+        assert!(opened.is_err_and(|error| error.to_string().contains("it is a pipe")));
     }
 }

@@ -12,5 +12,7 @@ root:
   - {node: 1, zone: a, addr: "10.0.1.1:7001"}
   - {node: 2, zone: b, addr: "10.0.2.1:7001"}
   - {node: 3, zone: c, addr: "10.0.3.1:7001"}
+# The HTTP port serves the API, metrics, health checks and the console.
+# http: {listen: 0.0.0.0:8443}
 # Empty nodes wait for `stoa init` or `stoa restore`, so that they never form a second cluster.
 bootstrap: {nodes: 0}

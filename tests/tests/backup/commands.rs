@@ -129,6 +129,7 @@ fn actions(report: &Value) -> Vec<String> {
 async fn a_restore_takes_only_what_is_selected_and_overwrites_only_when_told_to() -> anyhow::Result<()> {
     let (source, target) = tokio::try_join!(filled("backup_select"), ready("backup_select_target", 1))?;
     let dest = text(&source.dir().join("backups"));
+    ensure!(stoa(&source, &format!("backup list {dest}")).await?.printed("does not exist"));
     stoa(&source, &format!("backup {dest}")).await?;
     let restore = async |cluster, options: &str| {
         anyhow::Ok(actions(&stoa(cluster, &format!("restore {dest} --json {options}")).await?.json()?))
@@ -248,7 +249,7 @@ async fn a_damaged_or_missing_file_or_a_wrong_key_is_named_before_anything_is_wr
         let line = if turn % 2 == 0 { "restore" } else { "backup verify" };
         fails(&target, &format!("{line} {at}"), &format!("{} is damaged", text(file))).await?;
         std::fs::remove_file(file)?;
-        fails(&target, &format!("restore {at}"), &format!("{} is missing", text(file))).await?;
+        fails(&target, &format!("restore {at}"), &format!("{} is missing; see `stoa backup list`", text(file))).await?;
         std::fs::write(file, intact)?;
     }
     ensure!(target.client("a").await?.list().await?.is_empty());

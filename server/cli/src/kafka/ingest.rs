@@ -160,9 +160,9 @@ fn start_error(error: io::Error) -> anyhow::Error {
         return anyhow::Error::new(error).context(format!("starting {}", program.display()));
     }
     anyhow!(
-        "this command needs the program {}, which is not installed. To install it, run this in a checkout of \
-         Stoa:\n  cargo install --locked --path connectors/kafka\n\
-         or, without a checkout: cargo install --locked --git URL stoa-ingest",
+        "this command needs the program {}, which is not installed. The release archive has it: add its directory to \
+         the PATH, or set STOA_INGEST_PROGRAM. To build it instead, run this in a checkout of Stoa:\n  \
+         cargo install --locked --path connectors/kafka",
         program.display()
     )
 }

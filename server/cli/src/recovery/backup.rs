@@ -3,6 +3,7 @@
 pub(crate) mod options;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -268,7 +269,11 @@ fn list_text(listed: &[Listed], dest: &str) -> String {
             }
         }
     }
-    if listed.is_empty() { format!("There is no complete backup in {dest}.") } else { format!("{table}{damage}") }
+    match listed {
+        [] if !dest.contains("://") && !Path::new(dest).exists() => format!("The directory {dest} does not exist."),
+        [] => format!("There is no complete backup in {dest}."),
+        _ => format!("{table}{damage}"),
+    }
 }
 
 fn pruned_text(pruned: &Pruned) -> String {

@@ -192,7 +192,8 @@ fn remarks(FileOutcome { report, table, .. }: &FileOutcome) -> Vec<String> {
         lines.push(format!("{} rows were written by an earlier run of this load{when}", report.rows_before));
     } else if fates.unchanged > 0 {
         lines.push(
-            "older: these keys already have rows with newer event times. With an `event_id`, this includes duplicates"
+            "older: these keys already have rows with newer event times, or with equal times and a sequence, as rows \
+             from Kafka have. With an `event_id`, this includes duplicates"
                 .to_owned(),
         );
     }
