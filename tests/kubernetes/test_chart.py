@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import subprocess
 import tomllib
 
@@ -338,6 +339,38 @@ def test_the_join_job_is_replaced_only_when_its_pod_changes():
 def test_values_of_earlier_releases_still_render():
     earlier = render(values="zoneSeparation: none")
     assert render(values="{join: null, zoneSeparation: null, networkPolicy: {federation: null}}") == earlier
+
+
+def test_a_parent_chart_can_enable_and_disable_the_chart(tmp_path):
+    shutil.copytree(CHART, tmp_path / "charts/stoa")
+    dependency = {"name": "stoa", "version": "*", "condition": "stoa.enabled"}
+    parent = {"apiVersion": "v2", "name": "parent", "version": "1.0.0", "dependencies": [dependency]}
+    (tmp_path / "Chart.yaml").write_text(json.dumps(parent))
+    enabled, disabled = (
+        run("helm", "template", "stoa", tmp_path, f"--set=stoa.enabled={value}") for value in ("true", "false")
+    )
+    assert enabled.replace("# Source: parent/charts/", "# Source: ") == template()
+    assert not disabled.strip()
+
+
+def alert_annotations(*options):
+    objects = render("--set=serviceMonitor.enabled=true,alerts.enabled=true", *options)
+    groups = objects["PrometheusRule/stoa-alerts"]["spec"]["groups"]
+    annotations = {rule["alert"]: rule["annotations"] for group in groups for rule in group["rules"]}
+    assert {"StoaNodeDown", "StoaControllerDown", "StoaControllerWarning"} <= annotations.keys()
+    return annotations
+
+
+@pytest.mark.parametrize("url", ["https://docs.example.com/runbook/", "http://wiki/view?page=$1&space=stoa"])
+def test_every_alert_links_to_its_section_of_the_runbook(url):
+    links = {name: each["runbook_url"] for name, each in alert_annotations(f"--set=alerts.runbookUrl={url}").items()}
+    assert links == {name: f"{url}#{name.lower()}" for name in links}
+
+
+# With --reuse-values, a release from an earlier chart lacks the key.
+@pytest.mark.parametrize("options", [[], ["--set=alerts.runbookUrl=null"]], ids=["default", "missing"])
+def test_no_alert_has_a_link_without_a_runbook_url(options):
+    assert [name for name, each in alert_annotations(*options).items() if "runbook_url" in each] == []
 
 
 def test_the_alerts_are_a_copy_of_those_for_prometheus():
