@@ -36,7 +36,7 @@ def test_an_upgrade_cannot_remove_or_renumber_nodes(namespace):
     # The API server stores this size as 1Gi.
     install(namespace, values="{pools: {p: {id: 1}}, storage: {initialSize: 1024Mi}}")
     for values, message in {
-        "zones: [{name: a}, {name: b}, {name: d}]": "stop all nodes of the StatefulSet stoa-p-c",
+        "zones: [{name: a}, {name: b}, {name: d}]": "stop all nodes of the StatefulSet stoa-p-c.*a nodeSelector",
         "pools: {p: {id: 2}}": "renumber the nodes of stoa-p-a",
         "storage: {initialSize: 2Gi}": "storage.initialSize: cannot change from 1Gi",
         "storage: {className: fast}": "storage.className: cannot change",

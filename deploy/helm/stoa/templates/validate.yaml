@@ -145,7 +145,7 @@
   {{- if and $firstNode (eq (dig "selector" "matchLabels" "app.kubernetes.io/instance" "" .spec) $.Release.Name) -}}
     {{- $set := get $sets .metadata.name -}}
     {{- if not $set -}}
-      {{- fail (printf "fullnameOverride, pools, zones: this change would stop all nodes of the StatefulSet %s; if you intend that, delete it first" .metadata.name) -}}
+      {{- fail (printf "fullnameOverride, pools, zones: this change would stop all nodes of the StatefulSet %s. Names cannot change after installation; to pin a zone, keep its name and give it a nodeSelector. If you intend to remove a pool, delete its StatefulSets first" .metadata.name) -}}
     {{- end -}}
     {{- if ne $firstNode $set.firstNode -}}
       {{- fail (printf "pools, zones: pool ids and the order of zones cannot change, because that would renumber the nodes of %s" $set.name) -}}
