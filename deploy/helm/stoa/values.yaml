@@ -3,7 +3,9 @@
 
 ### Image and cluster
 ##
-## No image is published. Build the repository's Dockerfile, and push the image to your registry.
+## The image is in no public registry, so [push it to yours](docs/operations/kubernetes.md#install).
+##
+## As a subchart, the chart also accepts `enabled`, for the parent's `condition`.
 
 image:
   # The image's name, without a tag.
@@ -24,17 +26,19 @@ clusterVersion: 24
 clusterId: ""
 
 # The prefix of all object names. If empty, the release name, followed by `-stoa` unless it contains that word.
-# Fixed after installation.
+# At most 43 characters. Fixed after installation.
 fullnameOverride: ""
 # The DNS domain of the Kubernetes cluster.
 clusterDomain: cluster.local
 
 ### Zones and storage
 ##
-## **In production, pin each zone to an availability zone at installation.** Otherwise separating the zones is only a
-## scheduling preference: when an availability zone is full, a new pod and its volume go to another, which then holds two
-## replicas of some partitions. The controller reports that as `ZonesNotSeparated`. To repair it, pin the zones, and then
-## [replace the volume](docs/operations/kubernetes.md#volumes) of the misplaced node.
+## Unless each zone is pinned to an availability zone, separating them is only a scheduling preference: when an availability
+## zone is full, a new pod and its volume go to another, which then holds two replicas of some partitions. The controller
+## reports that as `ZonesNotSeparated`.
+##
+## To pin zones after installation, keep their names, and give each a `nodeSelector` for **the availability zone where its
+## pods already run**. Then [replace the volume](docs/operations/kubernetes.md#volumes) of any misplaced node.
 ##
 ## Both of these entries pin a zone, and let applications set `STOA_ZONE=eu-north-1a`:
 ##
@@ -197,10 +201,9 @@ podSecurityContext:
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 
-### Clients in other namespaces
+### Network policies
 ##
-## Add such clients to `networkPolicy.clients`, and replicate their Secret with a tool that follows renewals. HTTP clients
-## need only an API key and `https-ca.pem` from the ConfigMap `stoa-trust`. The lists below hold NetworkPolicy peers.
+## The lists below hold NetworkPolicy peers, as in [this example](docs/operations/kubernetes.md#connect-applications).
 
 networkPolicy:
   # Restricts incoming traffic, but not outgoing traffic. The release's own pods can always reach the nodes.
@@ -299,8 +302,17 @@ alerts:
 ##   serviceAccountAnnotations: {eks.amazonaws.com/role-arn: "arn:aws:iam::111122223333:role/stoa-backup"}
 ## ```
 ##
-## For [access keys](docs/reference/object-storage.md#credentials), use `extraEnvFrom: [{secretRef: {name: s3}}]`. To back
-## up at once, run `kubectl create job backup-now --from=cronjob/stoa-backup`.
+## For [access keys](docs/reference/object-storage.md#credentials), use `extraEnvFrom: [{secretRef: {name: s3}}]`. For a
+## directory, mount a claim that you have created:
+##
+## ```yaml
+## backup:
+##   enabled: true
+##   destination: /backups/stoa
+##   keySecret: backup-key
+##   extraVolumes: [{name: backups, persistentVolumeClaim: {claimName: backups}}]
+##   extraVolumeMounts: [{name: backups, mountPath: /backups}]
+## ```
 ##
 ## The nodes keep the [external record](docs/operations/backup.md#the-external-record) at `backup.destination`, so setting
 ## it restarts them zone by zone. They get the job's key and, for S3, its `AWS_*` and `STOA_S3_*` variables, `extraEnvFrom`,
@@ -319,7 +331,7 @@ backup:
   destination: ""
   # How many days backups are kept.
   keepDays: 30
-  # A Secret with the encryption key under `key`. If empty, backups are not encrypted.
+  # A Secret with the [encryption key](docs/operations/kubernetes.md#back-up) under `key`. If empty, backups are not encrypted.
   keySecret: ""
   # A backup that takes longer is stopped, so that it cannot block the following ones.
   deadlineSeconds: 43200
