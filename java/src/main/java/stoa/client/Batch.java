@@ -66,6 +66,22 @@ final class Batch implements AutoCloseable {
         data = memory.nioBuffer(0, bytes).order(ByteOrder.LITTLE_ENDIAN).put(body);
     }
 
+    /**
+     * Throws IllegalStateException if this JVM cannot hold a batch. Arrow allocates without access to {@code java.nio},
+     * and needs it only to wrap the memory in a ByteBuffer.
+     */
+    static void checkMemoryAccess(BufferAllocator allocator) {
+        try (ArrowBuf probe = allocator.buffer(1)) {
+            probe.nioBuffer(0, 1);
+        } catch (UnsupportedOperationException denied) {
+            Module arrow = ArrowBuf.class.getModule();
+            throw new IllegalStateException(
+                    "Arrow cannot access java.nio; start the JVM with --add-opens=java.base/java.nio="
+                            + (arrow.isNamed() ? arrow.getName() : "ALL-UNNAMED"),
+                    denied);
+        }
+    }
+
     /** Consumes the metadata of one IPC message. */
     static ByteBuffer nextMessage(ByteBuffer stream) {
         require(stream.getInt() == -1, "it is not in Arrow format");

@@ -60,8 +60,7 @@ public final class StoaClient implements AutoCloseable {
     private StoaClient(Builder from) {
         listeners = new Listeners(from.listeners);
         allocator = from.allocator == null ? new RootAllocator() : from.allocator;
-        // A JVM without Arrow's --add-opens fails here, with Arrow's advice, and not in the first read.
-        allocator.buffer(1).close();
+        Batch.checkMemoryAccess(allocator);
         Layout.loadClasses();
         if (from.credentials != Credentials.NONE) {
             Pem.makeCertificateOptional(from.tls);
@@ -441,7 +440,12 @@ public final class StoaClient implements AutoCloseable {
             return this;
         }
 
-        /** Does not wait for the cluster. Discovery starts in the background. */
+        /**
+         * Does not wait for the cluster. Discovery starts in the background.
+         *
+         * @throws IllegalStateException if there is no address, or the JVM has not opened {@code java.nio} to Arrow, as
+         *     {@code --add-opens=java.base/java.nio=ALL-UNNAMED} does
+         */
         public StoaClient build() {
             if (nodes.isEmpty() && seeds.isEmpty()) {
                 throw new IllegalStateException("at least one node is required");
