@@ -144,7 +144,14 @@ final class Discovery {
         candidate.failures = candidate.ready ? 0 : candidate.failures + 1;
         if (candidate.failures == 1) {
             Object reason = error == null ? "it is not the listed node, or sees another caller" : error.getCause();
-            Reloading.LOG.log(Level.INFO, () -> "avoiding the discovered address " + endpoint.url + ": " + reason);
+            // A configured address stays in use. Its probes also fail in a healthy cluster whose nodes share an IP
+            // address, as those of `stoa dev` do, because all of them are then listed with the same URL.
+            if (options.seeds.contains(endpoint.url) || options.configured.containsKey(endpoint.url)) {
+                Reloading.LOG.log(
+                        Level.DEBUG, () -> "a probe of the configured address " + endpoint.url + " failed: " + reason);
+            } else {
+                Reloading.LOG.log(Level.INFO, () -> "avoiding the discovered address " + endpoint.url + ": " + reason);
+            }
         }
         publish();
     }

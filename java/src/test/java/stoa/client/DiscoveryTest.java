@@ -123,6 +123,25 @@ class DiscoveryTest extends MockFixture {
     }
 
     @ParameterizedTest
+    @CsvSource({"seed, 0", "configured, 0", "discovered, 1"})
+    void aFailedProbeIsLoggedOnlyForAnAddressThatTheCallerDidNotGive(String kind, int lines) throws Exception {
+        MockNode seed = mock(request -> serve("seed", request));
+        MockNode probed = kind.equals("seed") ? seed : mock(request -> serve("stranger", request));
+        listed.put(probed, "a1");
+        if (kind.equals("configured")) {
+            builder.node(probed.url(), "a");
+        }
+        String address = Nodes.address(probed.url()).toString();
+        List<String> logged = new CopyOnWriteArrayList<>();
+        Logger logger = Logger.getLogger(Reloading.LOG.getName());
+        logger.setFilter(entry -> entry.getMessage().contains(address) && logged.add(entry.getMessage()));
+        opened.push(() -> logger.setFilter(null));
+        discover(seed.url());
+        until(() -> probed.count("readyz") >= 2);
+        assertEquals(lines, logged.size(), logged::toString);
+    }
+
+    @ParameterizedTest
     @ValueSource(strings = {"older node", "<html>", "{\"nodes\": [{\"url\": \"nonsense\"}]}"})
     void aSeedWithoutAListStillServes(String body) throws Exception {
         byte[] reply = body.equals("older node")
