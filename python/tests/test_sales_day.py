@@ -1,14 +1,15 @@
 """The sales day's checks accept what a correct cluster may return, and nothing else. Times here are in seconds."""
 
 import numpy as np
+import pandas as pd
 import pytest
 
-from sales_day import checks, figures, shop
+from sales_day import checks, feature_log, figures, shop
 from sales_day.model import ORDER, SECOND, Model, Rows, Span
 from sales_day.rankers import RECORD, Recording
 from sales_day.record import Phase, Record, switch_of
 
-CUSTOMER, PRODUCT = 7, 3
+CUSTOMER, OVERWRITTEN, PRODUCT = 7, 8, 3
 BRAND, PRICE = shop.brand(np.array(PRODUCT)), shop.price(np.array(PRODUCT))
 ORDERS = np.array(
     [(0, 100 * SECOND, CUSTOMER, PRODUCT, BRAND, 10), (1, 200 * SECOND, CUSTOMER, PRODUCT, BRAND, 5)], ORDER
@@ -19,8 +20,9 @@ ABSENT = dict.fromkeys(shop.PERSONAL, np.nan)
 
 
 def model(*erased):
-    bad_load, rollback, erasure = (Span(at * SECOND, (at + 10) * SECOND) for at in (300, 400, 500))
-    return Model(ORDERS, np.array(erased), bad_load, rollback, erasure)
+    """A bad load, its rollback, an erasure, a faulty job and a restore take 10 s each, from 300 s on."""
+    commands = (Span(at * SECOND, (at + 10) * SECOND) for at in (300, 400, 500, 600, 700))
+    return Model(ORDERS, np.array(erased), np.array([OVERWRITTEN]), *commands)
 
 
 def read(at, count=2, total=15, load=shop.GOOD_LOAD, customer=CUSTOMER, **changes):
@@ -76,6 +78,34 @@ def test_every_feature_is_checked(feature):
 )
 def test_the_model_rejects(rows, feature):
     assert feature in wrong(rows)
+
+
+def test_only_the_faulty_job_s_customers_are_bad_until_the_restore():
+    def accepted(customer, load):
+        reads = {at: read(at, load=load, customer=customer) for at in (550, 605, 650, 705, 750)}
+        return [at for at, rows in reads.items() if model().check(rows)["budget"].right.all()]
+
+    assert accepted(OVERWRITTEN, shop.BAD_LOAD) == [605, 650, 705]
+    assert accepted(OVERWRITTEN, shop.GOOD_LOAD) == [550, 605, 705, 750]
+    assert accepted(CUSTOMER, shop.BAD_LOAD) == []
+
+
+def test_the_log_must_have_each_sampled_row_once_unless_it_was_dropped_or_erased():
+    records = np.zeros(3, RECORD)
+    records["due"] = records["sent"] = records["done"] = np.array([100, 101, 600]) * SECOND
+    records["sampled"] = 1, 0, 1
+    requests = np.array([[CUSTOMER, *range(shop.CANDIDATES)]])
+    log = feature_log.shown_rows(Recording("Rust", requests, records))
+
+    def failed(logged, *erased, dropped=0):
+        return feature_log.compare(logged, [Recording("Rust", requests, records, dropped)], model(*erased)).failed
+
+    assert (len(log), failed(log)) == (20, 0)
+    assert (failed(log[3:]), failed(log[3:], dropped=2), failed(log[3:], dropped=3)) == (3, 1, 0)
+    assert failed(log.assign(price=1), dropped=20) == 20
+    assert failed(pd.concat([log, log[:1]])) == 1
+    assert failed(pd.concat([log, log[:1].assign(request_id="not sampled")])) == 1
+    assert (failed(log, CUSTOMER), failed(log[10:], CUSTOMER), failed(log[11:], CUSTOMER)) == (10, 0, 1)
 
 
 def test_a_training_set_may_differ_only_by_a_concurrent_order_or_an_erasure():

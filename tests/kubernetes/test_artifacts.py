@@ -120,7 +120,7 @@ def test_the_archive_serves_rows(in_cluster):
 def test_the_archive_has_the_files_that_the_manual_uses():
     pages = "".join((REPOSITORY / f"docs/{name}.md").read_text() for name in ("guides/kafka", "operations/monitoring"))
     tutorial = (REPOSITORY / "docs/tutorial.md").read_text()
-    paths = set(re.findall(r"\b(?:deploy|examples)/[\w/]+\.[\w.]*\w", pages + tutorial))
+    paths = set(re.findall(r"(?<!python/)\b(?:deploy|examples)/[\w/]+\.[\w.]*\w", pages + tutorial))
     paths |= {f"examples/{path}" for path in re.findall(r"demo/data/\w+\.parquet", tutorial)}
     assert {"deploy/kafka.sh", "deploy/prometheus/alerts.yml", "examples/demo/data/product_catalog.parquet"} <= paths
     assert [path for path in sorted(paths) if not (INSTALLED / "bin" / path).exists()] == []

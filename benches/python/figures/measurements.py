@@ -300,6 +300,7 @@ def sales_day(output: Json) -> Values:
         "customers": Figure(output["options"]["customers"]),
         "orders": Figure(output["options"]["orders"]),
         "failed_writes": Figure(output["failed_writes"]),
+        "dropped_log_rows": Figure(output["dropped_log_rows"]),
         "phases": Table(["Phase", "Reads/s", *latencies, "Node memory, MiB", "Allowed, MiB"], phases),
         "checks": Table(["Check", "Checked", "Failed"], checks),
     }

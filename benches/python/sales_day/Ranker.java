@@ -63,7 +63,9 @@ final class Ranker {
             }
             pending.put(CompletableFuture.completedFuture(null));
             recorder.join();
-            System.err.println(logger.flush());
+            var counts = logger.flush();
+            System.err.println(counts);
+            System.out.println(counts.dropped());
         }
     }
 

@@ -2,14 +2,15 @@
 
 A ranker's arguments are VIEW CANDIDATES FEATURES REQUESTS RECORDS. It cycles through the file REQUESTS, which has a
 customer and the candidate products for each read, as little-endian int64. It writes a `RECORD` for each read, in order.
-It logs the rows `shop.SHOWN` of each response, with the request ID NAME-DUE, and records whether that was in the sample.
-Each line of its standard input sets the microseconds between reads, and it exits when the input ends.
+It logs the rows `shop.SHOWN` of each response with the request ID NAME-DUE, and records whether they were sampled.
+Each line of its standard input sets the microseconds between reads. When the input ends, it prints the number of rows
+that its logger has dropped, and exits.
 """
 
-import subprocess
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from subprocess import PIPE, Popen
 
 import numpy as np
 
@@ -25,6 +26,7 @@ class Recording:
     name: str
     requests: Array
     records: Array
+    dropped_log_rows: int = 0
 
     def answered(self) -> Array:
         return np.flatnonzero(self.records["failed"] == 0)
@@ -47,8 +49,8 @@ class Ranker:
         requests.astype("<i8").tofile(plan)
         arguments = map(str, (*command, VIEW, CANDIDATES, len(FEATURES), plan, self._records))
         with log.open("w") as file:
-            self.process = subprocess.Popen(
-                list(arguments), env=env, stdin=subprocess.PIPE, stderr=file, text=True, process_group=0
+            self.process = Popen(
+                list(arguments), env=env, stdin=PIPE, stdout=PIPE, stderr=file, text=True, process_group=0
             )
 
     def set_rate(self, per_second: float) -> None:
@@ -59,6 +61,6 @@ class Ranker:
         return self._records.exists() and self._records.stat().st_size > 0
 
     def finish(self) -> Recording:
-        self.process.communicate(timeout=60)
+        dropped, _ = self.process.communicate(timeout=60)
         assert self.process.returncode == 0, f"the {self._name} ranker failed"
-        return Recording(self._name, self._requests, np.memmap(self._records, RECORD, "r"))
+        return Recording(self._name, self._requests, np.memmap(self._records, RECORD, "r"), int(dropped))

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 
-from . import checks, feature_log, timeline
+from . import checks, feature_log, shop, timeline
 from .checks import Check
 from .day import Day
 from .deployment import Deployment
@@ -39,7 +39,10 @@ def rehearse(options: Options, installed: Path) -> bool:
         writes = shown(checks.writes(record, deployment.client))
         replicas = shown(checks.replicas(deployment.nodes.digests))
         training = shown(checks.training(record, deployment.client, options.labels))
-        log = shown(feature_log.compare(record, deployment.client))
+        logged = deployment.client.view(shop.VIEW).log.read(progress=False).to_arrow().to_pandas()
+        log = shown(feature_log.compare(logged, record.recordings, record.model))
+        dropped = sum(recording.dropped_log_rows for recording in record.recordings)
+        print(f"      The loggers dropped {dropped:,} rows")
         deployment.nodes.must("backup", "verify", deployment.backups)
 
         outcomes = reads, values, writes, replicas, training, log
@@ -52,6 +55,7 @@ def rehearse(options: Options, installed: Path) -> bool:
             "orders": len(record.model.orders),
             "duplicates": record.duplicates,
             "failed_writes": len(failed_writes),
+            "dropped_log_rows": dropped,
             "checks": [asdict(check) for check in outcomes],
             "phases": [asdict(phase) | {"missed": phase.missed()} for phase in figures.phases],
         }

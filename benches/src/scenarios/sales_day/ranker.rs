@@ -72,7 +72,9 @@ impl Ranker {
         }
         drop(pending);
         recorder.join().map_err(|_| anyhow!("the recorder panicked"))??;
-        eprintln!("{:?}", runtime.block_on(reader.logger.flush()));
+        let counts = runtime.block_on(reader.logger.flush());
+        eprintln!("{counts:?}");
+        println!("{}", counts.dropped);
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -197,7 +197,7 @@ impl RestoreCommand {
         for (title, changes) in [
             ("Access changes:", &report.access.changes),
             (
-                "Access changes that are skipped without --restore-access, which would undo later changes:",
+                "Access changes that are skipped, because they would undo later ones (see --restore-access):",
                 &report.access.skipped,
             ),
         ] {
