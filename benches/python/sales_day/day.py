@@ -185,7 +185,8 @@ class Day:
         requests = self.deployment.work / "erasures.csv"
         requests.write_text("\n".join(["customer_id", *map(str, self.shop.erased)]) + "\n")
         self.orders.close_accounts(self.shop.erased)
-        self.command("erasure", "forget", "customer", "--file", requests, "--purge", "--yes")
+        options = "--include", "customer_brand", "--purge", "--yes"
+        self.command("erasure", "forget", "customer", "--file", requests, *options)
         self.orders.replay_closed_accounts()
         self.nodes.must("backup", self.deployment.backups)
 
