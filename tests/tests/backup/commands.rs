@@ -249,7 +249,8 @@ async fn a_damaged_or_missing_file_or_a_wrong_key_is_named_before_anything_is_wr
         let line = if turn % 2 == 0 { "restore" } else { "backup verify" };
         fails(&target, &format!("{line} {at}"), &format!("{} is damaged", text(file))).await?;
         std::fs::remove_file(file)?;
-        fails(&target, &format!("restore {at}"), &format!("{} is missing; see `stoa backup list`", text(file))).await?;
+        fails(&target, &format!("restore {at}"), &format!("{} is missing", text(file))).await?;
+        fails(&target, &format!("restore {at}"), "with --backup").await?;
         std::fs::write(file, intact)?;
     }
     ensure!(target.client("a").await?.list().await?.is_empty());

@@ -291,7 +291,10 @@ async fn run<T: Transport>(
     let damage = repository.verify_groups(manifest, &groups).await?;
     if !damage.is_empty() {
         let damage: Vec<String> = damage.iter().map(Error::to_string).collect();
-        return Err(Error::Refused(format!("nothing was restored:\n  {}", first_few(&damage, "\n  "))));
+        return Err(Error::Refused(format!(
+            "nothing was restored:\n  {}\nSee `stoa backup list`, and choose another backup with --backup.",
+            first_few(&damage, "\n  ")
+        )));
     }
     plan.skipped_grants.iter().for_each(|grant| repository.progress.warn(&format!("skipping the {grant}")));
     prepared.sources(manifest).check_version(client).await?;
