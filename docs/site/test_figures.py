@@ -106,6 +106,7 @@ def test_the_sales_day_shows_its_missed_targets():
     output = {
         "options": {"customers": 10_000, "orders": 10},
         "failed_writes": 0,
+        "dropped_log_rows": 0,
         "checks": [{"name": "Values equal the model's", "checked": 1_000, "failed": 0}],
         "phases": [phase | {"missed": ["Java p99", "freshness"]}],
     }
