@@ -32,6 +32,8 @@ pub struct Operator {
     upgrades: bool,
     pause: Duration,
     last: Option<MoveInfo>,
+    /// Whether a request to rebuild the lost node has timed out, and so may have been applied.
+    may_have_rebuilt: bool,
 }
 
 impl Operator {
@@ -39,7 +41,17 @@ impl Operator {
     pub fn new(client: SimClient, plan: &Plan, operator_state: OperatorState, trace: Trace) -> Self {
         let rng = Rng::new(plan.seed, "operator");
         let pause = rng.between(Duration::from_millis(300), Duration::from_secs(3));
-        Self { client, rng, operator_state, trace, moves: plan.moves, upgrades: plan.upgrades(), pause, last: None }
+        Self {
+            client,
+            rng,
+            operator_state,
+            trace,
+            moves: plan.moves,
+            upgrades: plan.upgrades(),
+            pause,
+            last: None,
+            may_have_rebuilt: false,
+        }
     }
 
     /// Requests moves until `stop` is set. It keeps rebuilding nodes with lost disks until the task is aborted.
@@ -62,7 +74,12 @@ impl Operator {
         let Some(request) = self.operator_state.lock().lost else { return };
         self.trace.note(format_args!("give up the data of n{}", request.node));
         let answer = self.client.replace_node(request, CALL_LIMIT).await;
-        if let Some(answer) = self.record_result(answer) {
+        self.may_have_rebuilt |= answer.as_ref().is_err_and(|error| !matches!(error, AdminError::Rejected { .. }));
+        let answer = self.record_result(answer);
+        // Once the node has registered its new data directory, the cluster rejects a repeat of the request.
+        let has_new_directory =
+            self.client.map().node(request.node).is_some_and(|node| node.incarnation != request.incarnation);
+        if answer.is_some() || self.may_have_rebuilt && has_new_directory {
             self.trace.note(format_args!("given up {answer:?}"));
             let mut inner = self.operator_state.lock();
             inner.lost = None;
