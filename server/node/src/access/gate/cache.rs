@@ -137,6 +137,10 @@ pub struct Admitted {
     number: u64,
 }
 
+// Released versions have these traits. A panic can at most leave a read uncounted.
+impl std::panic::UnwindSafe for Admitted {}
+impl std::panic::RefUnwindSafe for Admitted {}
+
 impl Admitted {
     #[inline]
     fn count_reader(&self) {
