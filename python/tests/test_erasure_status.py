@@ -90,7 +90,11 @@ def test_the_receipt_and_the_state_name_the_features_that_hold_keys(cluster):
 
 @pytest.mark.full
 @pytest.mark.filterwarnings("ignore:.*was not erased")
-def test_an_archiver_erases_many_requests_in_one_rewrite_and_old_tables_too(cluster, here):
+def test_an_archiver_erases_many_requests_in_one_rewrite_and_old_tables_too(here, request):
+    # It counts the pending erasures, and the other tests leave some.
+    cluster = start(here / "own")
+    request.addfinalizer(cluster.stop)
+    cluster.apply(stoa.Project("p"))
     user, history = Entity("user", keys={"email": "String"}), here / "history"
     groups = {name: define(cluster, name, user, history=True) for name in ("live", "off", "dropped")}
     groups["other"] = define(cluster, "other", Entity("inbox", keys={"email": "String"}), history=True)

@@ -85,8 +85,8 @@ def test_writes_count_once_whenever_they_arrive(client, define, monkeypatch):
     written = []
 
     def before(step, action):
-        original = getattr(rebuild_module._Rebuild, step)
-        monkeypatch.setattr(rebuild_module._Rebuild, step, lambda self: (action(), original(self))[1])
+        original = getattr(rebuild_module.Rebuild, step)
+        monkeypatch.setattr(rebuild_module.Rebuild, step, lambda self: (action(), original(self))[1])
 
     # Identical events: in history, just before the staging, and copied.
     group.write(events(1), name="events")
