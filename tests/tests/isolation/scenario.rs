@@ -14,7 +14,7 @@ use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
 use stoa_env::{Clock, JoinSet, RealClock};
 use stoa_tests::items;
 use stoa_tests::replicas::at_latest_version;
-use stoa_tests::wait::{LIMIT, until, until_within};
+use stoa_tests::wait::{LIMIT, until};
 
 use super::lab::{Lab, Seed};
 use super::observers::{Memory, Neighbor};
@@ -25,8 +25,6 @@ use crate::PROGRAM;
 const MEMORY_MIB: u64 = 512;
 /// The pause before a request is sent again, long enough that the uploads leave time for other work.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// A project is throttled for twice the CPU time that it has used. In a debug build, one case can use a minute.
-const THROTTLED_MAX: Duration = Duration::from_mins(5);
 
 /// Builds a request of a size between 1 and the maximum of its case.
 type Build<'a> = Box<dyn Fn(usize) -> anyhow::Result<Request> + 'a>;
@@ -131,7 +129,7 @@ async fn send(lab: &Lab, case: &Case<'_>, concurrency: usize) -> anyhow::Result<
 /// Sends a request until a node has worked on it or refused it for good. Otherwise a throttled project would pass
 /// without any of its requests being tested.
 async fn settle(sender: &Sender, request: &Request) -> anyhow::Result<Outcome> {
-    until_within("a decision on the request", THROTTLED_MAX, async || match sender.send(request).await?.outcome {
+    until("a decision on the request", async || match sender.send(request).await?.outcome {
         Outcome::Retry(why) => {
             tokio::time::sleep(RETRY_PAUSE).await;
             bail!(why)
