@@ -214,12 +214,19 @@ def test_an_output_name_of_another_format_is_refused(client, daily, here, capfd)
 
 @pytest.mark.full
 def test_exports_are_recorded_for_erasure_receipts(client, define):
-    group, _ = define({"item": "Int64"}, {"history_buyer": "Int64"}, event_time="at", history=True)
-    _, items = define({"price": "Int64"}, {"item": "Int64"}, history=True)
-    group.write([{"history_buyer": 1, "at": day(n), "item": n} for n in (1, 2, 3)])
-    options = ["--start=2024-03-02", "--end=2024-03-03", "--column=item", "--rename=at=t", "--to=a.parquet", "--json"]
+    group, _ = define({"history_item": "Int64"}, {"history_buyer": "Int64"}, event_time="at", history=True)
+    _, items = define({"price": "Int64"}, {"history_item": "Int64"}, history=True)
+    group.write([{"history_buyer": 1, "at": day(n), "history_item": n} for n in (1, 2, 3)])
+    options = [
+        "--start=2024-03-02",
+        "--end=2024-03-03",
+        "--column=history_item",
+        "--rename=at=t",
+        "--to=a.parquet",
+        "--json",
+    ]
     assert json.loads(command(client, "history", "read", group.name, *options))["rows"] == 1
-    assert pq.read_table("a.parquet").to_pylist() == [{"history_buyer": 1, "t": day(2), "item": 2}]
+    assert pq.read_table("a.parquet").to_pylist() == [{"history_buyer": 1, "t": day(2), "history_item": 2}]
     items.training_set(group.history.read(), "at").to_parquet("b.parquet")
     recorded = client._link.connection().training_exports()
     listed = [os.path.basename(one["path"]) for one in recorded if group.entity in one["entities"]]
@@ -228,9 +235,9 @@ def test_exports_are_recorded_for_erasure_receipts(client, define):
 
 @pytest.mark.full
 def test_a_named_set_remembers_whose_history_its_labels_are(client, define):
-    group, view = define({"item": "Int64"}, {"history_payer": "Int64"}, event_time="at", history=True)
-    _, items = define({"price": "Int64"}, {"item": "Int64"}, history=True)
-    group.write([{"history_payer": 1, "at": day(1), "item": 1}])
+    group, view = define({"history_item": "Int64"}, {"history_payer": "Int64"}, event_time="at", history=True)
+    _, items = define({"price": "Int64"}, {"history_item": "Int64"}, history=True)
+    group.write([{"history_payer": 1, "at": day(1), "history_item": 1}])
     items.training_set(group.history.read(rename={"history_payer": "who"}), "at", name="paid")
     client.training_set("paid").to_parquet("again.parquet")
     [export] = [one for one in client._link.connection().training_exports() if group.entity in one["entities"]]

@@ -8,7 +8,6 @@ import subprocess
 import sys
 import time
 import warnings
-from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -169,9 +168,7 @@ def test_a_fit_leaves_out_the_rows_that_were_erased_since_the_set_was_saved(new_
         shop.view.log.training_set({"request_id": ["r1"], "at": [ago()]}, "at", name="saved")
     else:
         shop.view.training_set({"item": items, "budget": items, "at": [ago()] * 4}, "at", name="saved")
-    # Other tests leave history tables with the same key column, about which the erasure asks.
-    with suppress(stoa.IncompleteErasure):
-        client.forget("sold", item=erased)
+    client.forget("sold", item=erased)
     with pytest.warns(UserWarning, match="keys were erased"):
         training = client.training_set(f"{shop.project}/saved")
 
