@@ -234,7 +234,9 @@ impl RestoreCommand {
         if report.is_confirmed && !self.dry_run {
             for PlannedTakeover { takeover, .. } in report.takeovers.iter().filter(|of| !of.has_aggregates) {
                 let refill = format!("stoa history refill {}", takeover.group);
-                print_line(&format!("After that, `{refill}` serves the archived writes since the backup."))?;
+                print_line(&format!(
+                    "After that, `{refill}` serves the archived writes since the backup, unless it is offline-only."
+                ))?;
             }
         }
         if forms_cluster {
