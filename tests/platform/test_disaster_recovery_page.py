@@ -192,7 +192,7 @@ def test_lost_cluster(cluster, backups, next_block, cluster_id):
 
 @pytest.mark.full
 def test_the_printed_refill_returns_the_writes_since_the_backup(cluster, backups):
-    fill_with_history(cluster, backups)
+    fill_with_history(cluster, backups, *table("shop/labels", history=True, online=False))
     cluster.write(SCORES, {1: 11})
     cluster.client().group(f"{SCORES}@1").history.flush()
     cluster.lose()

@@ -233,10 +233,13 @@ impl RestoreCommand {
         }
         if report.is_confirmed && !self.dry_run {
             for PlannedTakeover { takeover, .. } in report.takeovers.iter().filter(|of| !of.has_aggregates) {
-                let refill = format!("stoa history refill {}", takeover.group);
-                print_line(&format!(
-                    "After that, `{refill}` serves the archived writes since the backup, unless it is offline-only."
-                ))?;
+                let group = takeover.group.to_string();
+                // The restore has succeeded, so a failed lookup only costs a needless hint.
+                if !client.is_offline(&group).await.unwrap_or(false) {
+                    print_line(&format!(
+                        "After that, `stoa history refill {group}` serves the archived writes since the backup."
+                    ))?;
+                }
             }
         }
         if forms_cluster {
