@@ -19,7 +19,12 @@ _numbers = itertools.count()
 _archived: list[tuple[stoa.Client, stoa.FeatureGroup]] = []
 
 
-@pytest.fixture(scope="session")
+def cluster_scope(fixture_name: str, config: pytest.Config) -> str:
+    """The slow tests leave so many histories to poll that each module needs a new cluster."""
+    return "module" if config.getoption("--full") else "session"
+
+
+@pytest.fixture(scope=cluster_scope)
 def client() -> Iterator[stoa.LocalClient]:
     with TemporaryDirectory() as directory:
         client = stoa.local(directory)
@@ -28,8 +33,8 @@ def client() -> Iterator[stoa.LocalClient]:
         client.stop()
 
 
-@pytest.fixture(scope="session")
-def define(client: stoa.Client) -> Define:
+@pytest.fixture(scope=cluster_scope)
+def define(client: stoa.Client, request: pytest.FixtureRequest) -> Define:
     def define(features: dict[str, Any], keys: Any = None, **more: Any) -> tuple[stoa.Group, stoa.View]:
         name = f"t{next(_numbers)}"
         entity = stoa.Entity(name, keys=keys or {"id": "Int64"})
@@ -37,7 +42,7 @@ def define(client: stoa.Client) -> Define:
         group = stoa.FeatureGroup(name, project="p", entity=entity, features=columns, **more)
         view = stoa.FeatureView(f"{name}_view", project="p", entities=[entity], features=[group])
         client.apply(entity, group, view)
-        if group.history:
+        if group.history and request.scope == "session":
             _archived.append((client, group))
         return client.group(group), client.view(view)
 
@@ -57,7 +62,7 @@ def drop_archived_groups() -> Iterator[None]:
             client.drop("group", group.full_name)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope=cluster_scope)
 def doubles(define: Define) -> stoa.View:
     """x is twice the id, for ids below 5,000."""
     group, view = define({"x": "Float32"})
