@@ -232,13 +232,12 @@ impl RestoreCommand {
             print_text(&format!("{title}\n{steps}"))?;
         }
         if report.is_confirmed && !self.dry_run {
+            // The restore has succeeded, so a failed lookup only costs needless hints.
+            let unserved = client.unserved_groups(None).await.unwrap_or_default();
             for PlannedTakeover { takeover, .. } in report.takeovers.iter().filter(|of| !of.has_aggregates) {
-                let group = takeover.group.to_string();
-                // The restore has succeeded, so a failed lookup only costs a needless hint.
-                if !client.is_offline(&group).await.unwrap_or(false) {
-                    print_line(&format!(
-                        "After that, `stoa history refill {group}` serves the archived writes since the backup."
-                    ))?;
+                if !unserved.iter().any(|(group, why)| *group == takeover.group && why.is_offline()) {
+                    let refill = format!("stoa history refill {}", takeover.group);
+                    print_line(&format!("After that, `{refill}` serves the archived writes since the backup."))?;
                 }
             }
         }
