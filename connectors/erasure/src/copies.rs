@@ -45,7 +45,7 @@ pub enum Holder {
     Backup { destination: String, backup: u64, started: Option<String> },
     /// Backups at unknown destinations, and when the last one of the whole cluster started.
     UnlistedBackups { destination: (), started: Option<String> },
-    /// The directory of a named training set. A dropped or hidden one has no name or view.
+    /// The directory of a named training set. A dropped, hidden or moved one has no name or view.
     TrainingSet { name: Option<String>, view: Option<String>, location: String },
     /// An exported training set.
     Export { path: String, view: String, created: String, created_by: String },
@@ -100,7 +100,7 @@ impl fmt::Display for RemainingItem {
                 write!(f, "backups were not searched{}; pass --backups DEST to list them", known.unwrap_or_default())
             }
             Holder::TrainingSet { name: Some(name), location, .. } => write!(f, "{name}: {location}"),
-            Holder::TrainingSet { location, .. } => write!(f, "{location}, of a dropped or hidden training set"),
+            Holder::TrainingSet { location, .. } => write!(f, "{location}, of a dropped, hidden or moved training set"),
             Holder::Export { path, created, created_by, .. } => write!(f, "{path}, by {created_by} at {created}"),
             Holder::UnrecordedExports { unrecorded, .. } => {
                 write!(f, "{unrecorded} older exports of any view, whose records were discarded")
