@@ -172,7 +172,7 @@ pub(crate) const CHECKERS: &[Checker] = &[
     Checker {
         module: "checkers/progress",
         name: "progress goes one way",
-        invariant: "purged ≤ snapshot ≤ applied ≤ committed ≤ last, and none decreases while a process runs.",
+        invariant: "purged ≤ snapshot ≤ applied ≤ committed ≤ last, and only last may decrease while a process runs.",
     },
     Checker {
         module: "checkers/purged",
@@ -282,7 +282,7 @@ pub(crate) const CHECKERS: &[Checker] = &[
         module: "workload/mod",
         name: "a call ends by its deadline",
         invariant: "A call returns by its deadline. A write has several steps and is allowed eight times the \
-                    timeout.",
+                    timeout, or 24 times in runs with splits and merges.",
     },
     Checker {
         module: "workload/mod",
