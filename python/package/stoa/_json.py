@@ -12,6 +12,8 @@ from typing import Any
 import numpy as np
 import pandas as pd
 
+from ._variants import CONVERT_VARIANT, is_variant
+
 # Strict, so that anything beyond plain dicts, lists, strings and finite numbers raises.
 _encode_plain = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
 
@@ -37,6 +39,8 @@ def _encode(value: Any) -> str:
     if isinstance(value, float):
         return float.__repr__(value) if math.isfinite(value) else "null"
     if isinstance(value, Mapping):
+        if is_variant(value):
+            raise ValueError(f"the value is of the variant type; {CONVERT_VARIANT}")
         return "{" + ", ".join([f"{_name(key)}: {_encode(item)}" for key, item in value.items()]) + "}"
     if isinstance(value, np.ndarray) and (value.dtype.kind in "biu" or value.dtype == np.float64):
         return to_json(value.tolist())

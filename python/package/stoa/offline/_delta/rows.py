@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+import duckdb
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -14,8 +15,11 @@ from .fetch import Fetcher
 from .log import USE_SPARK, Log, reporting_damage
 from .schema import Column, Schema, Shape, arrow_type
 
-# Labels only carry a variant along, so it can stay encoded.
-_VARIANT = pa.struct({"metadata": pa.large_binary(), "value": pa.large_binary()})
+_VARIANT = pa.field(
+    "variant",
+    pa.struct({"metadata": pa.binary(), "value": pa.binary()}),
+    metadata={"ARROW:extension:name": "arrow.parquet.variant"},
+)
 
 
 def read_rows(storage: Storage) -> Iterator[pa.RecordBatch]:
@@ -85,14 +89,18 @@ def _conform(stored: pa.Array, shape: Shape) -> pa.Array:
         return pa.MapArray.from_arrays(
             _offsets(stored), *map(_conform, stored.values.flatten(), shape["map"], strict=True)
         )
-    if wanted == _VARIANT:
-        stored = getattr(stored, "storage", stored)
-        if "typed_value" in (field.name for field in stored.type):
-            raise InvalidInput(f"labels cannot have a shredded variant column; {USE_SPARK}")
-        members = [stored.field(field.name).cast(field.type) for field in wanted]
-        return pa.StructArray.from_arrays(members, fields=list(wanted), mask=stored.is_null())
+    if shape["primitive"] == "variant":
+        return _json_of_variants(getattr(stored, "storage", stored))
     # Some writers store nanoseconds in a column of microseconds.
     return stored.cast(wanted, safe=not pa.types.is_timestamp(stored.type))
+
+
+def _json_of_variants(stored: pa.StructArray) -> pa.Array:
+    if "typed_value" in stored.type.names:
+        raise InvalidInput(f"labels cannot have a shredded variant column; {USE_SPARK}")
+    variants = pa.table([stored.cast(_VARIANT.type)], schema=pa.schema([_VARIANT]))
+    with duckdb.connect() as connection:
+        return pa.table(connection.from_arrow(variants).select("variant::JSON::VARCHAR"))[0].combine_chunks()
 
 
 def _offsets(lists: pa.Array) -> pa.Array:
@@ -107,4 +115,4 @@ def _type(shape: Shape) -> pa.DataType:
         return pa.list_(_type(shape["array"]))
     if "map" in shape:
         return pa.map_(*map(_type, shape["map"], strict=True))
-    return _VARIANT if shape["primitive"] == "variant" else arrow_type(shape["primitive"])
+    return pa.string() if shape["primitive"] == "variant" else arrow_type(shape["primitive"])

@@ -15,6 +15,7 @@ from ... import _native
 from ..._arrow import record_batch, type_of
 from ..._encodings import plain_array
 from ..._file_options import native_options
+from ..._variants import CONVERT_VARIANT, has_variant
 from ...errors import InvalidInput
 from .label_values import cast_plainly, find_columns, mapped_names
 from .on_demand import inputs_of
@@ -40,6 +41,13 @@ def open_parquet(
     folders = [field.with_type(pa.string()) if kinds.get(field.name) == "String" else field for field in folders]
     partitioning = pyarrow.dataset.partitioning(pa.schema(folders), flavor="hive")
     return pyarrow.dataset.dataset(source, pa.schema([*stored, *folders], stored.metadata), parquet, None, partitioning)
+
+
+def refuse_variants(dataset: pyarrow.dataset.Dataset, path: str) -> None:
+    """A training set has every column of its labels, and would show the encoding of a variant."""
+    for field in dataset.schema:
+        if has_variant(field.type):
+            raise InvalidInput(f"{path}: column {field.name} is of the variant type; drop it, or {CONVERT_VARIANT}")
 
 
 def parse_columns(

@@ -27,7 +27,7 @@ from ...errors import InvalidInput, NotFound, StoaError, _in_python_terms
 from .._tables.storage import Storage
 from .export import PandasColumns, decode_categoricals, extension_columns, nullable_dtype, with_pandas_types
 from .label_csv import decompressed, read_csv
-from .label_parquet import open_parquet, parse_columns, with_columns
+from .label_parquet import open_parquet, parse_columns, refuse_variants, with_columns
 from .label_tables import check_outside_tables, copy_delta_table, is_delta_table
 from .label_values import LabelColumns, convert, convert_time, find_columns
 from .on_demand import BATCH_ROWS, inputs_of
@@ -277,6 +277,7 @@ def _open_file(file: LabelFile, view: Mapping[str, Any], time: str, scratch: Pat
 def _open_parquet_file(file: LabelFile, local: str, view: Mapping[str, Any], time: str, scratch: Path) -> Labels:
     renamed = file.options.get("map")
     dataset = open_parquet(local, view, time, renamed)
+    refuse_variants(dataset, file.path)
     parse = _file_errors(file, local)(partial(parse_columns, dataset, local, view, time, file.options))
     parsed = parse(with_keys=any(map(file.options.get, ("unit", "dates", "decimal"))))
     if parsed or renamed:
