@@ -9,6 +9,7 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -152,6 +153,9 @@ class DuckDB:
     def microseconds(self, timestamp: str) -> str:
         return f"epoch_us({timestamp})"
 
+    def with_scale(self, integer: str, scale: int) -> str:
+        return f"{integer} * CAST('{Decimal(1).scaleb(-scale):f}' AS DECIMAL(38, {scale}))"
+
     def struct(self, fields: Mapping[str, str]) -> str:
         return f"struct_pack({', '.join(f'{name} := {value}' for name, value in fields.items())})"
 
@@ -228,7 +232,8 @@ def _memory_up_to(wanted_bytes: int) -> int:
 def parquet_relation(paths: Iterable[str | Path]) -> str:
     # DuckDB treats every path as a glob pattern.
     listed = ", ".join(_text(re.sub(r"[*?[]", r"[\g<0>]", str(path))) for path in paths)
-    return f"read_parquet([{listed}], union_by_name = true, hive_partitioning = false)"
+    # The minimum and maximum in a file's statistics omit NaN. By default, DuckDB concludes that there is none.
+    return f"read_parquet([{listed}], union_by_name = true, hive_partitioning = false, can_have_nan = true)"
 
 
 def _text(value: object) -> str:

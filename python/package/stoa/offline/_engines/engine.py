@@ -54,6 +54,9 @@ class Engine(Protocol):
 
     def microseconds(self, timestamp: str) -> str: ...
 
+    def with_scale(self, integer: str, scale: int) -> str:
+        """The decimal that has the digits of a `DECIMAL(38, 0)`, with `scale` of them after the point."""
+
     def struct(self, fields: Mapping[str, str]) -> str: ...
 
     def array(self, item: str) -> str: ...

@@ -90,6 +90,10 @@ class Spark:
     def microseconds(self, timestamp: str) -> str:
         return f"unix_micros({timestamp})"
 
+    def with_scale(self, integer: str, scale: int) -> str:
+        # A product would be rounded to six decimal places.
+        return f"CAST(concat(CAST({integer} AS STRING), 'E-{scale}') AS DECIMAL(38, {scale}))"
+
     def struct(self, fields: Mapping[str, str]) -> str:
         return f"struct({', '.join(f'{value} AS {name}' for name, value in fields.items())})"
 

@@ -12,11 +12,13 @@ from .._engines.engine import NARROW_TYPES, Engine, same_keys, top
 from .._tables.schema import AggregateSpec, GroupSpec
 from .._tables.segments import Segments, condition
 from .._tables.table import Table
+from . import decimals
 from .events import IS_EVENT, origin_of
 from .newest_events import newest_as_served, newest_by_event_time
 from .visibility import Visibility
 
 _FUTURE_US = 300_000_000
+_SUMMING = ("sum", "mean", "stddev")
 
 
 def without_reloaded(engine: Engine, spec: GroupSpec, rows: str) -> str:
@@ -38,7 +40,10 @@ def events_of(
     aggregates: Sequence[AggregateSpec],
     visibility: Visibility,
 ) -> str:
-    """The events among the rows of a table. `_value_N` is the input of aggregate N, or null if it skips the event."""
+    """The events among the rows of a table.
+
+    `_value_N` is the input of aggregate N, or null if it skips the event. Decimals that it adds up are unscaled.
+    """
     event, arrival = engine.microseconds("_event_time"), engine.microseconds("_arrival_time")
     clock = f"greatest({arrival} + {_FUTURE_US}, {event}) - {_FUTURE_US}" if visibility.as_served else event
     if lag_us := visibility.lag_us(spec.name):
@@ -61,12 +66,13 @@ def events_of(
             value = _finite(f"CASE WHEN {value} = 0 THEN 0 ELSE {value} END")
         field = f"hex({value})" if kind == "String" else f"CAST({value} AS DOUBLE)" if "Decimal" in kind else value
         columns += [f"{value} AS _input_{position}", f"{field} AS _field_{position}"]
+        summand = decimals.unscaled(value) if "Decimal" in kind else value
+        columns.append(f"{summand} AS _summand_{position}")
     values = [f"_input_{position}" for position in sorted({at for one in aggregates for at in one.aligned})]
     for one in aggregates:
         counts = " AND ".join([f"({one.filter_sql or 'TRUE'})", *(f"_input_{at} IS NOT NULL" for at in one.aligned)])
-        values.append(
-            f"CASE WHEN {counts} THEN {1 if one.of is None else f'_input_{one.of}'} END AS _value_{one.position}"
-        )
+        value = "1" if one.of is None else f"_summand_{one.of}" if one.function in _SUMMING else f"_input_{one.of}"
+        values.append(f"CASE WHEN {counts} THEN {value} END AS _value_{one.position}")
     return f"(SELECT {', '.join([*kept, *values])} FROM (SELECT {', '.join(columns)} FROM {rows} h WHERE {IS_EVENT}) h)"
 
 
@@ -150,10 +156,10 @@ class _Window:
                 partials[value] = one.function, value
                 results.append(value)
             elif one.function in ("sum", "mean"):
-                kind = self._type_of(one)
-                partials[value] = "sum", f"CAST({value} AS DECIMAL(38, 0))" if kind.startswith("Int") else value
-                mean = _finite(f"CAST({value} AS DOUBLE) / nullif({counted}, 0)")
-                results.append(f"{_sum(value, counted, kind) if one.function == 'sum' else mean} AS {value}")
+                terms, total, as_float = self._sum(one)
+                partials |= {name: ("sum", term) for name, term in terms.items()}
+                mean = _finite(f"{as_float} / nullif({counted}, 0)")
+                results.append(f"{total if one.function == 'sum' else mean} AS {value}")
         slot, functions = self._slot, {name: function for name, (function, _) in partials.items()}
         inputs = ", ".join(f"{value} AS {name}" for name, (_, value) in partials.items())
         merged = ", ".join(f"{function}({name}) AS {name}" for name, function in functions.items())
@@ -193,7 +199,8 @@ class _Window:
         rows = rebased(self._union(self._earlier(tiles, columns), events, columns), slot)
         variance = _finite("(_squares - _sum * (_sum / _n)) / nullif(_n - 1, 0)")
         sums = self._running(rows, dict.fromkeys(columns[1:], "sum"))
-        return f"SELECT _row, sqrt(abs({variance})) AS {value} FROM {sums} r"
+        scale = decimals.scale_of(self._type_of(one)) or 0
+        return f"SELECT _row, sqrt(abs({variance})) / 1e{scale} AS {value} FROM {sums} r"
 
     def store_list(self, one: AggregateSpec, *, as_served: bool) -> str:
         """Stores the values of `last` or `most_frequent`."""
@@ -219,6 +226,19 @@ class _Window:
             FROM {self._labels} l LEFT JOIN ({lists}) r ON l._row = r._row""")
         engine.drop(events, taken)
         return result
+
+    def _sum(self, one: AggregateSpec) -> tuple[dict[str, str], str, str]:
+        """The columns to add up by name, and from their sums the result of `sum` and the dividend of `mean`."""
+        kind, value = self._type_of(one), f"_value_{one.position}"
+        if (scale := decimals.scale_of(kind)) is not None:
+            high, low = f"_high_{one.position}", f"_low_{one.position}"
+            total = self._engine.with_scale(decimals.exact_sum(f"coalesce({high}, 0)", f"coalesce({low}, 0)"), scale)
+            terms = dict(zip((high, low), decimals.split(value), strict=True))
+            return terms, total, f"{decimals.float_sum(high, low)} / 1e{scale}"
+        if kind.startswith("Int"):
+            total = f"try_cast(coalesce({value}, 0) AS BIGINT)"
+            return {value: f"CAST({value} AS DECIMAL(38, 0))"}, total, f"CAST({value} AS DOUBLE)"
+        return {value: value}, _finite(f"coalesce({value}, 0)"), value
 
     def _type_of(self, one: AggregateSpec) -> str:
         return self._spec.features[one.of or 0].type
@@ -257,12 +277,3 @@ def _floor(time: str, step: int) -> str:
 
 def _finite(number: str) -> str:
     return f"CASE WHEN abs({number}) < CAST('Infinity' AS DOUBLE) THEN {number} END"
-
-
-def _sum(total: str, count: str, kind: str) -> str:
-    if kind.startswith("Int"):
-        return f"try_cast(coalesce({total}, 0) AS BIGINT)"
-    if kind.startswith("Float"):
-        return _finite(f"coalesce({total}, 0)")
-    # Without ANSI mode, Spark also gives null for an overflow.
-    return f"CASE WHEN {count} = 0 THEN CAST(0 AS {kind.replace('Decimal128(', 'DECIMAL(38, ')}) ELSE {total} END"
