@@ -126,6 +126,14 @@ def test_backfilled_rows_reach_the_store_once_and_are_archived_again(define):
     assert (again.history_rows, again.rows_written) == (5, 0) and "up to date" in repr(again)
 
 
+def test_a_refill_from_another_feature_group_has_its_latest_writes(define):
+    (source, _), (target, view) = define({"a": "Int32"}, history=True), define({"a": "Int32"})
+    location = source.history.location
+    source.write({"id": [1], "a": [10]})
+    target.history.refill(location)
+    assert view.get([1]).to_dict() == {"a": [10]}
+
+
 def test_an_interrupted_refill_can_be_completed_even_if_a_delete_ties_with_an_upsert(define):
     group, view = define({"a": "Int32", "b": "Int32"}, event_time="at")
     group._put(["b"], [[1]], [(5, 0, [1])])

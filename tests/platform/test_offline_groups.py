@@ -3,6 +3,7 @@
 import dataclasses
 import json
 import re
+import shutil
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -311,3 +312,24 @@ def test_a_mirror_serves_no_gap_and_can_be_promoted(federation: tuple[Cluster, C
     home.must("federation", "promote", "shop", "--to", "ranking")
     member.archiver()
     assert trained(member, accept_gaps=True) == [11, 20, 30]
+
+
+@pytest.mark.full
+def test_reads_resume_only_with_every_row_whichever_table_a_refill_names(cluster: Cluster) -> None:
+    cluster.apply(project("shop"), CUSTOMER, *table(NAME, **OFFLINE))
+    archiver, scores = cluster.archiver(), cluster.client().group(FULL)
+    scores.write(rows({1: 10}))
+    scores.history.flush()
+    stop(archiver)
+    shutil.copytree(scores.history.location, "copy")
+    Path("link").symlink_to(scores.history.location)
+    cluster.write(NAME, {2: 20})
+    cluster.apply(group(NAME))
+
+    assert "was offline-only" in repr(scores.history.refill("copy", wait=False, progress=False))
+    with pytest.raises(stoa.Unavailable, match="not archived yet"):
+        scores.history.refill("link", wait=False, progress=False)
+    assert states(cluster) == ["unfilled"]
+    cluster.archiver()
+    scores.history.refill("link", progress=False)
+    cluster.reads(NAME, {1: 10, 2: 20})

@@ -83,6 +83,9 @@ def refill(
     unserved = _native.unserved(group._reopen())
     if unserved and unserved[0] != "unfilled":
         raise Conflict(unserved[1])
+    own = _own_location(group)
+    if location is not None and own and Storage(location).is_same(Storage(own)):
+        location = None
     if before is not None and not (location and group._open().has_aggregates()):
         raise InvalidInput("before= (--before) applies only to aggregates that are refilled from another table")
     with closing(Meter(progress)) as meter:
@@ -92,7 +95,7 @@ def refill(
             table = current_tables(group._link, [group.name], wait=wait, meter=meter)[group.name]
         else:
             table = Table(Storage(location))
-            if wait and table.spec.aggregates:
+            if wait:
                 table = flush_if_live(group._link, table, meter)
         hide_erased(group._link, [table])
         try:
@@ -111,7 +114,8 @@ def refill(
                 report = job.run_events(group, options) if native.has_aggregates() else job.run(connection)
                 written = report.rows_written + report.deletes_written
                 record.counts, record.skipped = {"read": written, "written": written}, not written
-            if unserved and table.spec.name == group.name:
+            # Only the feature group's own table has the rows that it has accepted without storing them.
+            if unserved and (location is None or (own is None and table.spec.name == group.name)):
                 _record_served(group)
                 _native.finish_refill(native)
             elif unserved:
@@ -128,6 +132,14 @@ def run_command(client: Client, job: dict[str, Any]) -> int:
     report = refill(group, location=job.get("from"), before=job.get("before"), force=force, wait=not job.get("no_wait"))
     print_text(json.dumps(asdict(report)) if job.get("json") else report)
     return 0
+
+
+def _own_location(group: Group) -> str | None:
+    """Empty until an archiver has reported a table, and `None` without history."""
+    try:
+        return str(statuses_of(group._link, [group.name])[group.name]["location"] or "")
+    except InvalidInput:
+        return None
 
 
 def _with_offline_rows(group: Group, meter: Meter, *, wait: bool) -> Table:
@@ -152,12 +164,7 @@ def _record_served(group: Group) -> None:
 
     Call it before reads are enabled. If it fails, they stay disabled, and a repeated refill records it.
     """
-    try:
-        location = statuses_of(group._link, [group.name])[group.name]["location"]
-    except InvalidInput:
-        # History was turned off.
-        return
-    if location:
+    if location := _own_location(group):
         now_us = group._open().now_us()
         Table(Storage(location)).update(lambda state: replace(state, refills_us=(*state.refills_us, now_us)))
 

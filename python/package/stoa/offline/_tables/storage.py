@@ -67,6 +67,12 @@ class Storage:
         """Another process uses its own credentials."""
         return Storage, (self.uri,)
 
+    def is_same(self, other: Storage) -> bool:
+        """Follows symbolic links."""
+        if self.is_local and other.is_local:
+            return os.path.realpath(self.uri) == os.path.realpath(other.uri)
+        return self.uri == other.uri
+
     def child(self, path: str) -> Storage:
         return Storage(self.uri_of(path))
 
