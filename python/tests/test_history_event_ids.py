@@ -122,9 +122,13 @@ def test_lifetime_totals_never_silently_lack_events(orders):
     new.history.refill()
     assert read(view, "total") == train(view) == 111
     for copy in (new.history.refill, new.history.backfill):
-        with pytest.raises(InvalidInput, match="retention has removed"):
-            copy(old.history.location)
-    new.history.backfill(old.name, force=True)
+        for force in (False, True):
+            with pytest.raises(InvalidInput, match="retention has removed"):
+                copy(old.history.location, force=force)
+    assert train(view) == 111
+
+    # A table of an earlier release can have inherited such a cutoff.
+    table_of(new).update(lambda state: replace(state, retained_from_us=table_of(old).state.retained_from_us))
     with pytest.raises(Conflict, match="lifetime aggregates would lack"):
         train(view)
     assert train(view, accept_gaps=True) == 111

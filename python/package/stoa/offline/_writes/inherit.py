@@ -94,7 +94,7 @@ def _check_events(source: Table, target: GroupSpec, converter: RowConverter, opt
     check_inputs(
         source.spec.name, target, [one.position for one in target.features if one.name in names], force=bool(force)
     )
-    if target.has_lifetime and not force and (start := source.state.retained_from_us) is not None:
+    if target.has_lifetime and (start := source.state.retained_from_us) is not None:
         raise InvalidInput(
             f"retention has removed events of {source.spec.name} before {format_time(start)}, which the lifetime "
             f"aggregates of {target.name} need; backfill a complete export instead"
