@@ -161,6 +161,18 @@ def test_a_destination_changes_only_with_its_table_or_on_request(nodes):
     assert [gap.cause for gap in group.history.gaps] == ["adopted"]
 
 
+def test_the_log_follows_the_filter_and_the_format(nodes, monkeypatch):
+    def logged(log_filter, *arguments):
+        monkeypatch.setenv("STOA_LOG", log_filter)
+        lines = nodes.run("archive", "--once", "--to", "history", *arguments).stderr.splitlines()
+        return [(line["level"], line["target"], line["message"][:20]) for line in map(json.loads, lines)]
+
+    monkeypatch.setenv("STOA_LOG_FORMAT", "json")
+    assert logged("warn,stoa=info,stoa_node=off") == [("INFO", "stoa_archive", "no feature group has")]
+    assert logged("debug,stoa_archive=warn") == []
+    assert logged("off", "--group", "p/none@1") == [("ERROR", "stoa_archive", "stoa: p/none@1 has n")]
+
+
 def test_a_storage_failure_is_reported_and_loses_nothing(nodes):
     group = nodes.define("failing", {"x": "Int32"}, history=True)
     nodes.archiver("--to", "history", "--interval", "0.2")

@@ -6,10 +6,12 @@ import os
 import sys
 import traceback
 import warnings
+from collections.abc import Callable
 
 from .._client import connect
 from .._terminal import note
 from ..errors import StoaError
+from ._archive.log_output import start_logging
 
 # The module whose `run_command` runs each command. Only that module is imported.
 COMMANDS = {
@@ -43,10 +45,13 @@ def main() -> int:
     module = importlib.import_module(COMMANDS[job["command"]], __package__)
     warnings.showwarning = lambda message, *_, **__: note(f"warning: {message}")
     sys.excepthook = lambda *error: note("".join(traceback.format_exception(*error)).rstrip())
+    report_failure: Callable[[str], None] = note
     try:
+        if job["command"] == "archive":
+            report_failure = start_logging()
         status: int = module.run_command(None if job["command"] == "delta_log" else connect(), job)
     except (StoaError, OSError) as error:
-        note(f"stoa: {error}")
+        report_failure(f"stoa: {error}")
         return 1
     except KeyboardInterrupt:
         return _INTERRUPTED

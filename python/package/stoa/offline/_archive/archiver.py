@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any
 
 from ..._client import Client
 from ..._link import Link
-from ..._terminal import LogFormatter
 from ...errors import Forbidden, InvalidInput, StoaError, Unavailable
 from .sweeper import Sweeper
 from .takeover_finisher import TakeoverFinisher
@@ -171,16 +170,7 @@ def _denied(names: Sequence[str]) -> Forbidden:
     return Forbidden(f"archiving {', '.join(names)} needs the writer or owner role and access to all features")
 
 
-def start_logging() -> None:
-    logging.Formatter.converter = time.gmtime
-    handler = logging.StreamHandler()
-    handler.setFormatter(LogFormatter("%(asctime)s %(levelname)s %(message)s", "%Y-%m-%dT%H:%M:%SZ"))
-    logging.basicConfig(handlers=[handler])
-    log.setLevel(logging.INFO)
-
-
 def run_command(client: Client, job: Mapping[str, Any]) -> int:
-    start_logging()
     given = {name: job[name] for name in Options.__annotations__ if job.get(name) is not None}
     archiver = Archiver(client._link, Options(**given))
     if job.get("check", True):
