@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import math
+import re
 import uuid
 import warnings
 from collections.abc import Iterator
@@ -285,6 +286,21 @@ def test_a_warning_says_when_every_row_has_expired(
         pd.DataFrame({"id": [1, 2], "x": 1, "at": [NOW - 3 * HOUR, newest], "made": NOW}).to_parquet("rows.parquet")
         store.materialize(NOW - 9 * HOUR, NOW + HOUR)
         assert [message.split(",")[0] for message in warned(caplog)] == expected
+
+
+def test_the_remedy_for_expired_rows_serves_them(store: FeatureStore, caplog: pytest.LogCaptureFixture) -> None:
+    view, start = table("u", {"x": t.Int64}, ttl=2 * HOUR), NOW - 9_000 * HOUR
+    commands = {"apply": lambda: store.apply([view]), "materialize": lambda: store.materialize(start, NOW)}
+    pd.DataFrame({"id": [1], "x": 1, "at": [start + HOUR], "made": NOW}).to_parquet("rows.parquet")
+    for run in commands.values():
+        run()
+    [warning] = warned(caplog)
+
+    assert "`enforce_ttl: false`" in warning
+    store.config.online_store.enforce_ttl = False
+    for name in re.findall(r"`feast (\w+)`", warning):
+        commands[name]()
+    assert read(store, "u:x", 1) == [1]
 
 
 def test_old_rows_have_the_status_of_sqlite_if_the_ttl_is_not_enforced(store: FeatureStore) -> None:

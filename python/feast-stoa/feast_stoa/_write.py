@@ -65,7 +65,8 @@ class Writer:
         if self._written and self._expired == self._written:
             _log.warning(
                 "feature view %s: all %d written rows have already expired, so none is served. Use a longer `ttl`, or "
-                "set `enforce_ttl: false` for the online store, and run `feast apply`",
+                "set `enforce_ttl: false` for the online store. Then run `feast apply`, and `feast materialize` for "
+                "the full time range",
                 self._view,
                 self._written,
             )
