@@ -24,3 +24,6 @@ spec:
     consolidateAfter: 10m
     budgets:
       - nodes: "1"
+      # The budget above does not limit node repair. Remove this one if the API server rejects its reason, as it does
+      # before Karpenter 1.15.
+      - {nodes: "1", reasons: [Unhealthy]}

@@ -423,3 +423,12 @@ def test_sigterm_during_the_start_script_stops_the_container(tmp_path):
     env = {"POD_NAME": "stoa-0", "POD_IP": "::1", "STOA_FIRST_NODE": "2", "STOA_REMOVED": "", "PATH": str(tmp_path)}
     # The node is not on this PATH, so an attempt to start it fails.
     assert subprocess.run(["/bin/sh", "-c", f"export SCRIPT_PID=$$\n{script}"], env=env).returncode == 0
+
+
+def test_the_node_pool_loses_one_machine_at_a_time_for_every_reason() -> None:
+    pool = yaml.safe_load((REPOSITORY / "deploy/karpenter/node-pool.yaml").read_text())
+    # Karpenter's default for a budget without `reasons`.
+    default = ["Empty", "Drifted", "Underutilized"]
+    budgets = pool["spec"]["disruption"]["budgets"]
+    limits = {reason: budget["nodes"] for budget in budgets for reason in budget.get("reasons", default)}
+    assert limits == dict.fromkeys([*default, "Unhealthy"], "1")
