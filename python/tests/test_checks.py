@@ -4,6 +4,7 @@ import json
 import subprocess
 from dataclasses import replace
 from datetime import UTC, datetime
+from decimal import Decimal
 from pathlib import Path
 from uuid import uuid4
 
@@ -243,3 +244,12 @@ def test_backfills_are_checked_but_refills_are_not(shop, source):
     assert results(report) == results(group.loads()[0]) == [(10, 1, "failed"), (10, 1, "passed")]
     shop(stoa.Check("expensive", "price > 5"), history=True).history.refill()
     assert stored(group) == dict.fromkeys(range(9), 1)
+
+
+def test_a_large_amount_that_exceeds_its_cap_by_a_cent_is_rejected(shop):
+    features = [stoa.Feature("spent", "Decimal128(2)"), stoa.Feature("cap", "Decimal128(4)")]
+    group, cap = shop(stoa.Check("within_cap", "spent <= cap"), features=features), Decimal("1000000000000000.01")
+    group.write({"id": [1], "spent": [cap], "cap": [cap]})
+    with pytest.raises(stoa.StoaError, match="within_cap"):
+        group.write({"id": [1], "spent": [cap + Decimal("0.01")], "cap": [cap]})
+    assert stored(group, "spent") == {1: cap}

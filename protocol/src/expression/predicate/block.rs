@@ -74,14 +74,16 @@ impl<'a> Block<'a> {
     }
 
     pub(super) fn compare(self, other: Self, order: Ordering) -> u64 {
+        if scale(self.ty) > scale(other.ty) {
+            return other.compare(self, order.reverse());
+        }
         let has = |ty| self.ty == ty || other.ty == ty;
+        let factor = 10_i128.saturating_pow((scale(other.ty) - scale(self.ty)).into());
         let compare = |a: &[u8], b: &[u8]| match self.ty {
             T::String => Some(a.cmp(b)),
             _ if has(T::Float32) => (float(self.ty, a) as f32).partial_cmp(&(float(other.ty, b) as f32)),
-            _ if has(T::Float64) || scale(self.ty) != scale(other.ty) => {
-                float(self.ty, a).partial_cmp(&float(other.ty, b))
-            }
-            _ => Some(integer(a).cmp(&integer(b))),
+            _ if has(T::Float64) => float(self.ty, a).partial_cmp(&float(other.ty, b)),
+            _ => Some(compare_product(integer(a), factor, integer(b))),
         };
         self.test_rows(other, |row| compare(self.value(row), other.value(row)) == Some(order))
     }
@@ -141,6 +143,11 @@ pub(crate) fn mask(flags: impl Iterator<Item = bool>) -> u64 {
 
 pub(super) fn scale(ty: T) -> u8 {
     if let T::Decimal128 { scale } = ty { scale } else { 0 }
+}
+
+/// Compares `left * factor` with `right`, also if the product overflows. The factor is positive.
+fn compare_product(left: i128, factor: i128, right: i128) -> Ordering {
+    left.checked_mul(factor).map_or_else(|| left.cmp(&0), |product| product.cmp(&right))
 }
 
 fn integer(bytes: &[u8]) -> i128 {

@@ -78,6 +78,22 @@ fn constants_have_the_precision_of_their_feature() {
 }
 
 #[test]
+fn integers_and_decimals_of_any_scale_are_compared_exactly() {
+    let [whole, cents, fine, fraction] = [0, 2, 4, 38].map(|scale| T::Decimal128 { scale });
+    let (large, largest) = (10_i128.pow(17), 10_i128.pow(38) - 1);
+    let [equal, above] = [1, 2].map(|extra| [large + extra, (large + 1) * 100].map(Decimal128));
+    expect("a <= b", &[cents, fine], &equal, &above);
+    expect("b < a", &[cents, fine], &above, &equal);
+    let [equal, below] = [0, -1].map(|extra| [Int(i64::MIN), Decimal128(i128::from(i64::MIN) * 100 - extra)]);
+    expect("a = b", &[T::Int64, cents], &equal, &below);
+    // At the scale of `b`, most of these values of `a` exceed 128 bits.
+    let greater = [1, largest, largest, largest, 2, i128::MAX, 0, -1].map(Decimal128);
+    let less = [-1, -largest, -largest, -largest, -2, i128::MIN, 0, 1].map(Decimal128);
+    expect("a > b", &[whole, fraction], &greater, &less);
+    expect("b > a", &[whole, fraction], &less, &greater);
+}
+
+#[test]
 fn sets_and_lengths() {
     expect("a IN (7, -1, 3, 2.5)", &[T::Int32], &[7, -1, 3].map(Int), &[2, 0].map(Int));
     expect("a NOT IN ('zz', 'b', 'aaa', '')", &[T::String], &[text("a"), Null], &["zz", "b", "aaa", ""].map(text));
