@@ -67,6 +67,9 @@ impl<T: Transport> Client<T> {
         let body = shared.body(&AcknowledgeRequest { name: name.to_owned(), position: position.clone() });
         let mut nodes: BTreeSet<NodeId> =
             position.ranges.iter().flat_map(|range| routes.of(range.partition)).map(|route| route.node).collect();
+        // The source of a split or merge is kept until its nodes know that the consumer has passed it.
+        let sources = routes.map().sets.iter().filter(|set| set.is_auxiliary()).flat_map(|set| &set.partitions);
+        nodes.extend(sources.flat_map(|partition| &partition.replicas).map(|replica| replica.node));
         // An ejected node would use up the whole deadline on every call.
         let ejected = shared.nodes().peers.ejected();
         nodes.retain(|node| !ejected.contains(node));

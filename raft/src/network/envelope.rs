@@ -12,9 +12,9 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 use stoa_protocol::codec::{DecodeError, Reader, Wire};
 use stoa_protocol::limits::FRAME_BYTES_MAX;
-use stoa_protocol::{PartitionId, ReplicaId};
+use stoa_protocol::{LogIndex, PartitionId, ReplicaId};
 
-use crate::log::types::{Command, StoaTypes, Vote};
+use crate::log::types::{Command, StoaTypes, Vote, decode_snapshot_meta};
 use crate::network::messages::{AppendResponse, WireVoteRequest};
 use crate::snapshot::manifest::ChunkInfo;
 
@@ -110,6 +110,14 @@ pub enum RaftResponse {
     WalFull(String),
     /// To [`RaftRequest::Reserve`]: whether the bytes may be sent. If not, ask again.
     Reserved(bool),
+}
+
+impl RaftRequest {
+    /// For the start of a snapshot transfer, the index of the last entry that the snapshot covers.
+    pub fn snapshot_index(&self) -> Option<LogIndex> {
+        let Self::SnapshotBegin { meta, .. } = self else { return None };
+        Some(LogIndex(decode_snapshot_meta(meta).ok()?.last_log_id?.index))
+    }
 }
 
 impl RaftResponse {

@@ -1,7 +1,8 @@
 //! The read path: multi-gets, statistics and change streams.
 //!
-//! This layer owns the batches of ReadIndex requests and what is known of the lag of mirrors. Its loop refreshes the
-//! staleness of replicas that are being read. It writes no rows, and must not know maintenance or placement.
+//! This layer owns the batches of ReadIndex requests and what is known of the lag of mirrors. Its loops refresh the
+//! staleness of replicas that are being read, and copy unarchived rows from other replicas. It writes no rows to a
+//! partition, and must not know maintenance or placement.
 //!
 //! Start at `Reads::handle_read` in `admission.rs`, then `multi_get.rs`. Most reads take `fast_path.rs` and `multi_partition.rs`.
 
@@ -65,5 +66,6 @@ impl Reads {
 
     pub(crate) fn start(self: &Arc<Self>) {
         self.ctx.spawn_critical("refresh staleness", refresh::refresh_staleness(self.clone()));
+        self.streams.start();
     }
 }

@@ -3,13 +3,19 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use stoa_protocol::{ErrorBody, METADATA_PARTITION, NodeId};
+use stoa_protocol::{ErrorBody, LogIndex, METADATA_PARTITION, NodeId};
 use stoa_raft::{RaftRequest, RaftResponse, decode_envelope, decode_message, encode_message};
 
-use super::Replicas;
+use super::{HostedReplica, Replicas};
 
 impl Replicas {
-    pub(crate) async fn handle_raft(&self, from: u64, body: Bytes) -> Result<Vec<u8>, ErrorBody> {
+    /// `admit_snapshot` decides whether a partition's replica may receive a snapshot that ends at an index.
+    pub(crate) async fn handle_raft(
+        &self,
+        from: u64,
+        body: Bytes,
+        admit_snapshot: impl FnOnce(&HostedReplica, LogIndex) -> bool,
+    ) -> Result<Vec<u8>, ErrorBody> {
         let (envelope, message) = decode_envelope(&body)?;
         let call: RaftRequest = decode_message(&message)?;
         let back = stoa_raft::Envelope { to: envelope.from, from: envelope.to, partition: envelope.partition };
@@ -32,6 +38,9 @@ impl Replicas {
         } else {
             match self.table.hosted(envelope.partition) {
                 Some(hosted) if hosted.replica.id() == envelope.to => {
+                    if call.snapshot_index().is_some_and(|through| !admit_snapshot(&hosted, through)) {
+                        return refused(format!("node {} is copying unarchived rows first", self.ctx.info.id));
+                    }
                     let response = hosted.replica.handle(call).await;
                     if response.is_append_accepted() {
                         hosted.leader_seen_at.store(self.ctx.now().0, Ordering::Relaxed);

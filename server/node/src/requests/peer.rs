@@ -29,9 +29,9 @@ impl Services {
             };
         }
         match kind {
-            NodeKind::Raft => self.replicas.handle_raft(from, body).await,
+            NodeKind::Raft => self.handle_raft(from, body).await,
             NodeKind::Bundle => {
-                let one = |call| async move { self.replicas.handle_raft(from, call).await.unwrap_or_default() };
+                let one = |call| async move { self.handle_raft(from, call).await.unwrap_or_default() };
                 Ok(handle_batch(&body, timeout, one).await?)
             }
             NodeKind::Claim => {
@@ -108,5 +108,10 @@ impl Services {
             NodeKind::Epoch => self.metadata.handle_epoch(&decode_control::<of::Epoch>(&body)?.1.fields),
             NodeKind::Hello => self.metadata.hello(&request!(Hello)).map(|response| response.to_bytes()),
         }
+    }
+
+    async fn handle_raft(&self, from: u64, body: Bytes) -> Result<Vec<u8>, ErrorBody> {
+        let streams = &self.reads.streams;
+        self.replicas.handle_raft(from, body, |hosted, index| streams.admit_snapshot(hosted, index, NodeId(from))).await
     }
 }

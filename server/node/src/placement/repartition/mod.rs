@@ -153,12 +153,12 @@ impl Placement {
                     .collect()
             }
             _ if *source_stage == Stage::Ended || waited < self.ctx.options.repartition.keep => Vec::new(),
+            // Rows of offline-only feature groups exist nowhere else, so no limit applies to them.
+            _ if self.streams.has_unarchived_rows(state, partition) => Vec::new(),
             // Keep the source for lagging consumers. An urgent purge of erased rows shortens this wait.
-            // Rows of offline-only feature groups exist nowhere else, so no other limit applies to them.
             _ if (!self.erasure.is_purge_urgent(state) || waited < self.erasure.purging.period() / 8)
-                && (self.streams.has_unarchived_rows(state, hosted.replica.partition())
-                    || (waited < CONSUMER_WAIT_MAX
-                        && self.streams.is_needed_by_consumer(state, hosted, source.index))) =>
+                && waited < CONSUMER_WAIT_MAX
+                && self.streams.is_needed_by_consumer(state, hosted, source.index) =>
             {
                 Vec::new()
             }

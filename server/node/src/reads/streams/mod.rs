@@ -1,14 +1,15 @@
 //! Change streams and scans. Any replica serves changes from its log, and a request that finds none waits for the next
 //! entry.
 //!
-//! This service owns the positions that consumers have acknowledged. It runs no loop and never compacts a log: garbage
-//! collection asks it what to retain. Start at [`ChangeStreams::handle_changes`].
+//! This service owns the positions that consumers have acknowledged. It never compacts a log: garbage collection asks it
+//! what to retain. Start at [`ChangeStreams::handle_changes`].
 
 mod consumers;
 mod history;
 mod marks;
 mod scan;
 mod spool;
+mod transfer;
 mod unarchived;
 
 use std::collections::BTreeSet;
@@ -30,6 +31,7 @@ use stoa_raft::{ChangeScan, Replica};
 
 use self::consumers::Consumers;
 use self::spool::Spool;
+use self::transfer::Transfers;
 use crate::access::{Access, discarded, group_to_stream};
 use crate::context::NodeContext;
 use crate::metadata::Metadata;
@@ -54,6 +56,7 @@ pub(crate) struct ChangeStreams {
     memory: Arc<MemoryAdmission>,
     consumers: Consumers,
     spool: Spool,
+    transfers: Transfers,
     unarchived: Arc<UnarchivedBudget>,
     /// The IDs of the consumers that the running purge waits for.
     pub(crate) blocking_purge: Mutex<BTreeSet<u64>>,
@@ -69,10 +72,16 @@ impl ChangeStreams {
             metadata: metadata.clone(),
             memory: writes.memory.clone(),
             spool: Spool::new(ctx.env.disk.clone()),
+            transfers: Transfers::default(),
             unarchived: writes.unarchived.clone(),
             consumers: Consumers::new(&ctx.env.context.bounds, &ctx.state(), ctx.env.wal.stats().live_bytes),
             blocking_purge: Mutex::default(),
         })
+    }
+
+    pub(super) fn start(self: &Arc<Self>) {
+        self.ctx.spawn_critical("copy unarchived rows", transfer::copy_for_snapshots(self.clone()));
+        self.ctx.spawn_critical("repair the spool", transfer::repair(self.clone()));
     }
 
     /// Responds as soon as there is a result, or when the request's wait time has passed.
@@ -198,10 +207,8 @@ impl ChangeStreams {
         request_bytes: usize,
     ) -> Result<FramedBody, ErrorBody> {
         let mut body = FramedBody::with_capacity(0);
-        // Mirrors are not charged for rows, and are audited separately.
+        // A response without rows costs only CPU time, which the dispatcher has charged. Mirrors are audited separately.
         if rows == 0 || matches!(who, Principal::Cluster(_) | Principal::Node) {
-            let project = state.catalog.project_to_charge(who, caller.behalf().0, &group.project);
-            self.access.gate.charge(&state.catalog, who, project, 0, request_bytes)?;
             response.put(body.out());
             return Ok(body);
         }
@@ -278,8 +285,13 @@ pub(crate) fn may_be_of_set(state: &ClusterMetadata, set: PartitionSetId, reques
 
 /// Whether a partition was split or merged, and has no changes after an index.
 fn is_at_end(state: &ClusterMetadata, (partition, after): (PartitionId, Option<LogIndex>)) -> bool {
-    let left = state.repartition_from(partition).filter(|of| of.has_switched()).and_then(|of| of.source(partition));
-    left.is_some_and(|(source, _)| after >= Some(source.index))
+    seal_index(state, partition).is_some_and(|seal| after >= Some(seal))
+}
+
+/// The index after which a partition that was split or merged has no changes.
+fn seal_index(state: &ClusterMetadata, partition: PartitionId) -> Option<LogIndex> {
+    let repartition = state.repartition_from(partition).filter(|repartition| repartition.has_switched())?;
+    repartition.source(partition).map(|(source, _)| source.index)
 }
 
 /// Advances a request past the entries that were scanned. Returns false if there is a result to send.

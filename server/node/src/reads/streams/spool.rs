@@ -111,7 +111,7 @@ impl Spool {
 
     /// Adds the changes after an index. An empty file that ends there is extended instead.
     pub async fn add(&self, stream: Stream, after: LogIndex, range: &LogRange) -> io::Result<()> {
-        let empty = self.after(stream, LogIndex(0)).pop().filter(|last| last.bytes == 0 && last.through == after);
+        let empty = self.after(stream, LogIndex(0)).into_iter().find(|file| file.bytes == 0 && file.through == after);
         let bytes = range.batches.iter().map(|batch| batch.rows.bytes().len() as u64).sum();
         let segment = Segment { stream, after: empty.map_or(after, |of| of.after), through: range.through, bytes };
         self.write(&segment, range).await?;
@@ -126,7 +126,7 @@ impl Spool {
         write_atomic(&self.disk, &segment.name(), encode(range)).await
     }
 
-    /// Returns `None` if the file is gone. A corrupt one is removed, so that the archiver tries another replica.
+    /// Returns `None` if the file is gone. A corrupt one is removed, and then copied from another replica.
     pub async fn read(&self, segment: &Segment) -> io::Result<Option<LogRange>> {
         let file = read_if_exists(&self.disk, &segment.name(), FILE_BYTES_MAX).await?;
         let range = file.as_deref().and_then(decode);

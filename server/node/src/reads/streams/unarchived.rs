@@ -10,13 +10,13 @@ use stoa_protocol::change_stream::{
     ChangesAnswer, ChangesRequest, Consumer, LogRange, PartitionChanges, RETAINED_BYTES_MAX,
 };
 use stoa_protocol::{FeatureGroup, FeatureGroupId, LogIndex, PartitionId};
-use stoa_raft::ChangeScan;
 use stoa_raft::metadata::ClusterMetadata;
+use stoa_raft::{ChangeScan, ReplicaMarker};
 
 use super::ChangeStreams;
 use super::consumers::{Retention, appended_bytes, is_archiver};
 use super::history::BACKLOG_BYTES_MIN;
-use super::spool::{Segment, Stream};
+use super::spool::Stream;
 use crate::replicas::HostedReplica;
 use crate::writes::erasure_filter::Filter;
 use crate::writes::unarchived::Room;
@@ -83,7 +83,7 @@ impl ChangeStreams {
     }
 
     /// The current generation, and the retired ones unless the archiver is known to be past them.
-    fn unarchived_generations(
+    pub(super) fn unarchived_generations(
         &self,
         state: &ClusterMetadata,
         archiver: &Consumer,
@@ -96,11 +96,21 @@ impl ChangeStreams {
         retired.chain([current.clone()]).collect()
     }
 
-    /// Removes the files that no archiver needs.
+    /// Removes the files that no archiver needs, and those of replicas that have left this node.
     pub(super) async fn trim_spool(&self, state: &ClusterMetadata) -> io::Result<()> {
         self.spool.open().await?;
-        for segment in self.spool.all().iter().filter(|segment| !self.is_needed(state, segment)) {
-            self.spool.remove(segment).await?;
+        let (files, mut left) = (self.spool.all(), BTreeSet::new());
+        for partition in BTreeSet::from_iter(files.iter().map(|file| file.stream.partition)) {
+            if self.table.hosted(partition).is_none()
+                && let Ok(Some(ReplicaMarker::Removed(_))) = self.ctx.env.read_marker(partition).await
+            {
+                left.insert(partition);
+            }
+        }
+        for file in &files {
+            if left.contains(&file.stream.partition) || !self.is_needed(state, file.stream, file.through) {
+                self.spool.remove(file).await?;
+            }
         }
         Ok(())
     }
@@ -232,18 +242,19 @@ impl ChangeStreams {
         if from > after { self.spool.add(stream, after, &empty(from)).await } else { Ok(()) }
     }
 
-    fn is_needed(&self, state: &ClusterMetadata, Segment { stream, through, .. }: &Segment) -> bool {
+    /// Whether an archiver may still ask for a stream's entries up to an index.
+    pub(super) fn is_needed(&self, state: &ClusterMetadata, stream: Stream, through: LogIndex) -> bool {
         // A node that has lost its copy of the metadata knows no feature groups at first.
         let current = state.catalog.current_generation(stream.group);
         let Some(known) = state.catalog.group(current) else { return !state.was_dropped(stream.group) };
         let archiver = state.consumers_of(current).find(|consumer| is_archiver(state, consumer));
         stream.incarnation >= stream_of(state, &known.group, stream.partition).incarnation
-            && archiver.is_some_and(|archiver| !self.has_acknowledged(state, archiver, stream.partition, *through))
+            && archiver.is_some_and(|archiver| !self.has_acknowledged(state, archiver, stream.partition, through))
     }
 }
 
 /// The archivers that may lack rows which are in no store. That includes those of groups that await their refill.
-fn offline_archivers(state: &ClusterMetadata) -> impl Iterator<Item = (&Consumer, &FeatureGroup)> {
+pub(super) fn offline_archivers(state: &ClusterMetadata) -> impl Iterator<Item = (&Consumer, &FeatureGroup)> {
     let archivers = state.followers.iter().filter(|consumer| is_archiver(state, consumer));
     let groups = archivers.filter_map(|consumer| Some((consumer, &state.catalog.group(consumer.group)?.group)));
     groups.filter(|(_, group)| state.unserved(group).is_some())
@@ -254,7 +265,7 @@ fn generation(state: &ClusterMetadata, id: FeatureGroupId) -> Option<FeatureGrou
     stored.or_else(|| Some(state.catalog.discarded(id)?.0))
 }
 
-fn stream_of(state: &ClusterMetadata, group: &FeatureGroup, partition: PartitionId) -> Stream {
+pub(super) fn stream_of(state: &ClusterMetadata, group: &FeatureGroup, partition: PartitionId) -> Stream {
     Stream { group: group.id, partition, incarnation: state.map.set(group.set).map_or(0, |set| set.incarnation) }
 }
 
@@ -263,7 +274,7 @@ fn smaller(one: Room, other: Room) -> Room {
 }
 
 /// Returns whether any row was erased.
-fn remove_erased(state: &ClusterMetadata, group: &FeatureGroup, range: &mut LogRange) -> bool {
+pub(super) fn remove_erased(state: &ClusterMetadata, group: &FeatureGroup, range: &mut LogRange) -> bool {
     let (Some(filter), mut is_changed) = (Filter::of(&state.erasures, group), false) else { return false };
     range.batches.retain_mut(|batch| {
         let Some(divided) = filter.divide_logged(&batch.rows, batch.stamp_us) else { return true };

@@ -102,6 +102,9 @@ impl Eraser {
             let step = match self.table.hosted(partition.id).filter(|hosted| hosted.replica.id() == placed) {
                 None => Err("its replica is not running".to_owned()),
                 Some(_) if purge.purged.contains(&(partition.id, placed)) => Ok(()),
+                Some(hosted) if !is_in_use(&hosted) && self.streams.has_unarchived_rows(state, partition.id) => {
+                    Err("it was split or merged, and has rows that are not archived; run `stoa archive`".to_owned())
+                }
                 Some(hosted) => match mark_of(&hosted, purge.round.id) {
                     Ok(mark) => {
                         let consumers = consumers.get(&partition.id).map_or(&[][..], Vec::as_slice);
@@ -197,7 +200,9 @@ impl Eraser {
                 self.await_followers(replica, mark, purge).await?;
             }
             if now.since(marked) >= KEEP_MIN {
-                self.streams.spool_before(|partition| (partition == key.0).then_some(mark)).await;
+                if !self.streams.spool_before(|partition| (partition == key.0).then_some(mark)).await.is_empty() {
+                    return Err("saving its unarchived rows".to_owned());
+                }
                 replica.compact_through(mark).await;
             }
             return Err("compacting its log".to_owned());
@@ -272,7 +277,7 @@ impl Eraser {
         }
         let reason = match self.ctx.env.wal.stats() {
             stats if purge.rewritten == wanted && !stats.is_rewriting => return Ok(()),
-            stats if stats.is_rewrite_blocked => "the write-ahead log is damaged; replace the node",
+            stats if stats.is_rewrite_blocked => "a replica with a damaged log has not been rebuilt yet",
             stats if stats.full => "the disk is full",
             _ => "rewriting the write-ahead log",
         };
