@@ -55,6 +55,7 @@ pub fn of_changes(error: ChangesError) -> PyErr {
         ChangesError::Position(_) => invalid(error),
         ChangesError::Rejected(ref call) => of_class(ErrorClass::Reject, code_of(call), &error),
         ChangesError::Unavailable(_) => exception("Unavailable", None, error),
+        ChangesError::Unserved(message) => of_scan(ScanError::Unserved(message)),
     }
 }
 

@@ -31,7 +31,7 @@ impl StoredEvents {
     #[new]
     fn new(py: Python<'_>, group: &Group) -> PyResult<Self> {
         let (definition, name) = (group.group.definition(), group.group.definition().full_name());
-        let scan = group.engine.wait(py, group.group.client().scan(&name))?.map_err(of_scan)?;
+        let scan = group.engine.wait(py, group.group.client().scan_stored(&name))?.map_err(of_scan)?;
         if scan.definition().id != definition.id {
             return Err(invalid(format!("{name} was recreated during the refill; run it again")));
         }

@@ -16,7 +16,7 @@ pub async fn administrator(seeds: Vec<SocketAddr>, certs: &Path) -> anyhow::Resu
 /// The rows and tombstones of a feature group by key, as text with the event of each value.
 pub async fn stored(client: &Client<QuicTransport>, group: &str) -> anyhow::Result<BTreeMap<Vec<u8>, String>> {
     let definition = client.group(group).await?.definition().clone();
-    let (mut scan, mut rows) = (client.scan(group).await?, BTreeMap::new());
+    let (mut scan, mut rows) = (client.scan_stored(group).await?, BTreeMap::new());
     while let Some(page) = scan.next().await? {
         for row in page.rows.decode(&definition)? {
             let row = row?;

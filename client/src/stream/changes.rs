@@ -87,6 +87,9 @@ pub enum ChangesError {
     /// No replica of these partitions responds. The call can be repeated.
     #[error("no replica is currently serving the change stream for {} partitions", .0.len())]
     Unavailable(Vec<PartitionId>),
+    /// An offline-only or unfilled feature group has no [snapshot](After::Snapshot).
+    #[error("{0}")]
+    Unserved(String),
 }
 
 impl From<ScanError> for ChangesError {
@@ -96,6 +99,7 @@ impl From<ScanError> for ChangesError {
             ScanError::Invalid(error) => Self::Position(error),
             ScanError::Rejected(error) => Self::Rejected(error),
             ScanError::Unavailable(partition, _) => Self::Unavailable(vec![partition]),
+            ScanError::Unserved(message) => Self::Unserved(message),
         }
     }
 }

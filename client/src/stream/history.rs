@@ -245,7 +245,7 @@ impl<T: Transport> HistoryReader<T> {
     /// [`HistoryError`].
     pub async fn start_baseline(&mut self) -> Result<(), HistoryError> {
         let name = self.definition.full_name();
-        let scan = self.client.scan(&name).await?;
+        let scan = self.client.scan_stored(&name).await?;
         if scan.definition().id != self.definition.id {
             return Err(recreated(&name));
         }

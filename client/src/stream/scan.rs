@@ -46,6 +46,9 @@ pub enum ScanError {
     /// A partition was unavailable for 30 seconds. The call can be repeated.
     #[error("cannot scan partition {0}: {1}")]
     Unavailable(PartitionId, Box<CallError>),
+    /// The feature group is offline-only or awaits its refill, so the stored rows are not all of its rows.
+    #[error("{0}")]
+    Unserved(String),
 }
 
 impl ScanError {
@@ -53,17 +56,18 @@ impl ScanError {
     pub fn class(&self) -> ErrorClass {
         match self {
             Self::Group(error) => error.class(),
-            Self::Invalid(_) | Self::Rejected(_) => ErrorClass::Reject,
+            Self::Invalid(_) | Self::Rejected(_) | Self::Unserved(_) => ErrorClass::Reject,
             Self::Unavailable(..) => ErrorClass::Retry,
         }
     }
 
-    /// The code that a node responded with, if any.
+    /// The code that a node responded with, or that it gives to a read of an unserved feature group.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::Group(AdminError::Rejected { error, .. } | AdminError::NotDone { last: error, .. })
             | Self::Rejected(error)
             | Self::Unavailable(_, error) => error.refusal().map(|body| body.code),
+            Self::Unserved(_) => Some(ErrorCode::Conflict),
             _ => None,
         }
     }
@@ -90,6 +94,15 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`ScanError`]. A missing permission may only be reported by [`Scan::next`].
     pub async fn scan(&self, group: &str) -> Result<Scan<T>, ScanError> {
+        let scan = self.scan_stored(group).await?;
+        self.check_served(group).await.map(|()| scan)
+    }
+
+    /// Like [`Self::scan`], but also for an offline-only or unfilled feature group, whose stored rows are incomplete.
+    ///
+    /// # Errors
+    /// [`ScanError`].
+    pub async fn scan_stored(&self, group: &str) -> Result<Scan<T>, ScanError> {
         let definition = self.definition_of(group).await?;
         let position = self.committed_position(&definition).await?;
         Ok(Scan::new(self, definition, position, HashRange::ALL))
@@ -101,6 +114,15 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`ScanError`].
     pub async fn resume_scan(&self, group: &str, cursor: ScanCursor) -> Result<Scan<T>, ScanError> {
+        let scan = self.resume_stored_scan(group, cursor).await?;
+        self.check_served(group).await.map(|()| scan)
+    }
+
+    /// Like [`Self::resume_scan`], for a scan from [`Self::scan_stored`].
+    ///
+    /// # Errors
+    /// [`ScanError`].
+    pub async fn resume_stored_scan(&self, group: &str, cursor: ScanCursor) -> Result<Scan<T>, ScanError> {
         let definition = self.definition_of(group).await?;
         if (cursor.position.cluster, cursor.position.group) != (self.map().cluster, definition.id) {
             return Err(DecodeError::invalid("the cursor's feature group", "a different one", group).into());
@@ -155,6 +177,11 @@ impl<T: Transport> Client<T> {
     ) -> Result<ChangePosition, ScanError> {
         let hashes = Vec::from_iter(keys.iter().copied().map(key_hasher(&group.entity)));
         self.position_after_writes(group, Some(&hashes)).await
+    }
+
+    /// Call it after the definition was fetched, so that the result is at least as new.
+    async fn check_served(&self, group: &str) -> Result<(), ScanError> {
+        self.unserved(group).await?.map_or(Ok(()), |why| Err(ScanError::Unserved(why.explain(group))))
     }
 
     async fn position_after_writes(

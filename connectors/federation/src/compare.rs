@@ -78,7 +78,10 @@ pub(crate) async fn compare_as<T: Transport>(
                 Reader::Backup => client.scan_for_backup(theirs, &position, range),
                 Reader::Mirror => {
                     client
-                        .resume_scan(name, ScanCursor { position, remaining: Some(range), bookmarks: Vec::new() })
+                        .resume_stored_scan(
+                            name,
+                            ScanCursor { position, remaining: Some(range), bookmarks: Vec::new() },
+                        )
                         .await?
                 }
             };

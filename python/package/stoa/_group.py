@@ -31,7 +31,7 @@ from ._write import (
     to_batch,
     write_batch,
 )
-from .errors import Conflict, Forbidden, InvalidInput, NotFound, StoaError, _from_code
+from .errors import Forbidden, InvalidInput, NotFound, StoaError, _from_code
 
 if TYPE_CHECKING:
     from .offline._history import History
@@ -139,11 +139,7 @@ class Group(Handle[_native.Group]):
 
         The scan includes every write acknowledged before it began. `cursor` is a saved `Scan.cursor` to resume from.
         """
-        connection = self._link.for_project(self.name)
-        scan = Scan(self._link, connection.scan(self.name, cursor))
-        if unserved := _native.unserved(connection.group(self.name)):
-            raise Conflict(unserved[1])
-        return scan
+        return Scan(self._link, self._link.for_project(self.name).scan(self.name, cursor))
 
     def changes(self, after: Literal["now", "start", "snapshot"] | bytes = "now") -> Changes:
         """Opens the change stream at a saved position, now, at the start of the logs, or with all existing rows."""

@@ -60,7 +60,7 @@ impl<'a> Operator<'a> {
         for table in Table::ALL {
             write(&home.group(table.name()).await?, &table.initial_rows(0)).await?;
         }
-        let (mut scan, mut backup) = (home.scan(Table::Events.name()).await?, Vec::new());
+        let (mut scan, mut backup) = (home.scan_stored(Table::Events.name()).await?, Vec::new());
         while let Some(page) = scan.next().await? {
             backup.push(page.rows);
         }

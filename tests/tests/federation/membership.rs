@@ -119,7 +119,7 @@ async fn members_are_isolated(
     let secret = client.view("secret/item@1").await?.fetch_definition().await?;
     fails(units(&at_people.view_of(&secret)?).await, "cluster ranking may not")?;
     fails(acting(String::new(), "admin").list().await, "not valid in other clusters")?;
-    fails(at_people.scan("secret/item_stock@1").await, "cluster ranking may not")?;
+    fails(at_people.scan_stored("secret/item_stock@1").await, "cluster ranking may not")?;
     fails(write(&at_people, "crm", &BOTH, &rows(READ_ITEMS, 9)).await, "cluster ranking may not")?;
     fails(stored(&acting(FeatureSet::ALL.fingerprint(), ""), "crm/item_stock@1").await, "same grants")?;
     let takeover = FailoverCommand::TakeOver(Takeover::new("crm", "ranking", 1 << 50));
@@ -130,7 +130,7 @@ async fn members_are_isolated(
 
     let has = |bytes: &[u8], text: &str| String::from_utf8_lossy(bytes).contains(text);
     let granted = acting(FeatureSet { all: false, positions: vec![0] }.fingerprint(), "");
-    let page = granted.scan("crm/item_stock@1").await?.next().await?.context("the scan is empty")?;
+    let page = granted.scan_stored("crm/item_stock@1").await?.next().await?.context("the scan is empty")?;
     ensure!(page.rows.count() == 10 && !has(&page.to_bytes(), "was written"));
     let change = granted.changes("crm/item_stock@1", stoa_client::After::Start).await?.next(LIMIT).await?;
     ensure!(matches!(change, Some(stoa_client::Change::Batch { batch, .. }) if batch.rows.columns().len() == 1));

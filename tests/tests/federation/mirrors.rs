@@ -131,7 +131,7 @@ async fn a_mirror_equals_its_source_after_kills_splits_an_erasure_and_a_gap() ->
     write(&source, "shop", &["units"], &[changed(30..60, None), changed(60..90, Some(vec![Value::Int(7)]))].concat())
         .await?;
     let (group, position) =
-        source.scan(GROUP).await.map(|scan| (scan.definition().clone(), scan.position().clone()))?;
+        source.scan_stored(GROUP).await.map(|scan| (scan.definition().clone(), scan.position().clone()))?;
     until("a compacted log", async || {
         write(&source, "shop", &["note"], &changed(90..100, Some(vec![Value::String("n".repeat(50_000))]))).await?;
         let first = source.changes(GROUP, After::Position(position.clone())).await?.next(LIMIT).await?;

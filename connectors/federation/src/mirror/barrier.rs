@@ -81,7 +81,7 @@ impl<T: Transport> Stream<'_, T> {
     /// Returns whether all that the source had committed at the time of the call has been written.
     async fn catch_up_with_source(&mut self) -> anyhow::Result<bool> {
         // Opening a scan also looks up the name, which shows whether the source has switched to another generation.
-        let Ok(Ok(scan)) = stoa_env::timeout(SOURCE_LIMIT, self.source.scan(&self.job.name)).await else {
+        let Ok(Ok(scan)) = stoa_env::timeout(SOURCE_LIMIT, self.source.scan_stored(&self.job.name)).await else {
             return Ok(false);
         };
         let (end, promotion) = (scan.position().clone(), self.promotion());

@@ -116,7 +116,7 @@ impl<T: Transport> Stream<'_, T> {
     /// Without memory for both generations, it switches early. The new one is then unreadable until it is complete.
     pub async fn fill_and_switch(&mut self, scans: &Semaphore) -> anyhow::Result<Infallible> {
         // The old rows must not be given up for a source that refuses to serve the new ones.
-        self.source.scan(&self.job.name).await?.next().await?;
+        self.source.scan_stored(&self.job.name).await?.next().await?;
         let (agent, set, mut start) = (self.agent, self.group.set, None);
         let is_filled = tokio::select! {
             biased;

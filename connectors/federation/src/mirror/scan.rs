@@ -84,7 +84,7 @@ impl<T: Transport> Stream<'_, T> {
         let hash_of = key_hasher(&group.entity);
         let position = self.local.committed_position(group).await?;
         let cursor = ScanCursor { position, remaining: Some(range), bookmarks: Vec::new() };
-        let mut scan = self.local.for_generation(group.id).resume_scan(&group.full_name(), cursor).await?;
+        let mut scan = self.local.for_generation(group.id).resume_stored_scan(&group.full_name(), cursor).await?;
         while let Some(page) = scan.next().await? {
             for row in page.rows.iter() {
                 let key = RowHeader::parse(row)?.key;
@@ -106,7 +106,7 @@ impl<T: Transport> Stream<'_, T> {
     async fn copy(&mut self, range: HashRange, pages: Pages) -> anyhow::Result<()> {
         let position = self.checkpoint.position.clone();
         let cursor = ScanCursor { position, remaining: Some(range), bookmarks: Vec::new() };
-        let mut scan = self.source.resume_scan(&self.job.name, cursor).await?;
+        let mut scan = self.source.resume_stored_scan(&self.job.name, cursor).await?;
         let mut is_done = false;
         while !is_done {
             // No change is applied between reading these pages and writing them, and no key is in two of them.

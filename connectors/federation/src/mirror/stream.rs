@@ -64,7 +64,7 @@ impl<'a, T: Transport> Stream<'a, T> {
         let cluster = &state.catalog.federation().context("the cluster has left its federation")?.name;
         let consumer = mirror_consumer(cluster);
         source.register_consumer(name, &consumer, RETAINED_BYTES_MAX, DEADLINE).await?;
-        let scan = source.scan(name).await?;
+        let scan = source.scan_stored(name).await?;
         let now = scan.position().clone();
         Box::pin(agent.protect_last_copy(job, &source, &scan)).await?;
         let group = Box::pin(agent.choose_generation(job, &source, &scan)).await?;
@@ -303,7 +303,7 @@ impl<'a, T: Transport> Stream<'a, T> {
     /// Catches up with a source that was offline-only. It refuses to be scanned until it has been refilled.
     async fn finish_refill(&mut self) -> anyhow::Result<()> {
         ensure!(!self.is_offline, "the feature group is no longer offline-only");
-        self.source.scan(&self.job.name).await?.next().await?;
+        self.source.scan_stored(&self.job.name).await?.next().await?;
         let end = self.source.committed_position(self.changes.definition()).await?;
         self.changes.catch_up_to(end.clone());
         while !self.checkpoint.position.has_reached(&end) {

@@ -18,7 +18,7 @@ impl Capture<'_> {
         self.drain(sink)?;
         sink.flush()?;
         let (client, runtime) = (self.cluster.client(), &self.cluster.runtime);
-        let mut scan = runtime.block_on(client.scan(&self.source.group.definition().full_name()))?;
+        let mut scan = runtime.block_on(client.scan_stored(&self.source.group.definition().full_name()))?;
         let change = Some(ChangeEvent { commit_us, ..ChangeEvent::default() });
         while let Some(page) = runtime.block_on(scan.next())? {
             for stored in page.rows.iter() {

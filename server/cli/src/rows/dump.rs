@@ -72,9 +72,6 @@ impl DumpCommand {
             false => crate::common::locate::primary_for(&self.connect, &self.group).await?,
         };
         let mut scan = if self.mirror { self.scan_mirror(&client).await? } else { client.scan(&self.group).await? };
-        if let Some(why) = client.unserved(&self.group).await? {
-            bail!(why.explain(&self.group));
-        }
         let mut file = DumpFile::create(&self.file, ArrowBatch::empty(scan.definition())).with_context(writing)?;
         let mut rows = 0;
         while let Some(page) = scan.next().await? {
@@ -98,6 +95,9 @@ impl DumpCommand {
     /// The scan has only the features that were copied.
     async fn scan_mirror(&self, client: &stoa_client::Client<QuicTransport>) -> anyhow::Result<Scan<QuicTransport>> {
         let mut group = client.group(&self.group).await?.definition().clone();
+        if let Some(why) = client.unserved(&self.group).await? {
+            bail!(why.explain(&self.group));
+        }
         let copies = client.project_copy(&group.project).await?.groups;
         let copy = copies.iter().find(|copy| copy.name.to_string() == group.full_name() && !copy.features.is_empty());
         let copy = copy.with_context(|| format!("this cluster has no complete mirror of {}", self.group))?;
