@@ -196,6 +196,22 @@ def test_a_full_log_fails_no_read_and_causes_no_gap(small: Cluster) -> None:
 
 
 @pytest.mark.full
+def test_a_training_set_is_audited_among_the_reads(cluster: Cluster) -> None:
+    cluster.apply(project("shop", access={"owners": ["admin"], "audit_reads": 1}), CUSTOMER, *table(NAME, **OFFLINE))
+    cluster.archiver()
+    assert trained(cluster) == [None] * 3
+    records = (json.loads(line) for line in cluster.must("audit", "export").splitlines() if line.startswith("{"))
+    assert {record["chain"] for record in records if record["what"] == "read" and record["view"] == FULL} == {"reads"}
+
+
+@pytest.mark.full
+def test_a_change_stream_cannot_start_with_a_snapshot(cluster: Cluster) -> None:
+    cluster.apply(project("shop"), CUSTOMER, *table(NAME, **OFFLINE))
+    with pytest.raises(stoa.Conflict, match=f"{FULL} is offline-only"):
+        cluster.client().group(FULL).changes("snapshot")
+
+
+@pytest.mark.full
 def test_an_idle_log_is_no_problem(cluster: Cluster) -> None:
     cluster.apply(project("shop"), CUSTOMER, group(NAME), view(NAME) | {"logging": True})
     cluster.write(NAME, {1: 10})

@@ -267,8 +267,13 @@ impl Access {
     pub(crate) fn audit_read(&self, admitted: &Admitted, keys: usize) {
         if let Some((who, mut details)) = admitted.record() {
             details["keys"] = keys.into();
-            self.enqueue_record(self.record(who, "read", details));
+            self.record_read(who, details);
         }
+    }
+
+    /// Queues a record of a read.
+    pub(crate) fn record_read(&self, who: &Principal, details: Value) {
+        self.enqueue_record(self.record(who, "read", details));
     }
 
     fn enqueue_record(&self, record: Value) {

@@ -72,7 +72,7 @@ impl CatalogRequests {
             let names =
                 Vec::from_iter(groups.iter().filter(|of| is_audited(&of.group.project)).map(|of| of.group.full_name()));
             if !names.is_empty() {
-                self.access.audit(&who, "read", json!({"groups": names, "view": view.to_string()})).await?;
+                self.access.record_read(&who, json!({"groups": names, "view": view.to_string()}));
             }
         }
         Ok(list.to_bytes())
