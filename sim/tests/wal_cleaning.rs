@@ -12,6 +12,7 @@ use stoa_raft::wal::{Recovered, Wal, WalError, WalIdentity, WalOptions};
 use stoa_sim::environment::disk::SimDisk;
 
 const MAX: u64 = 256 << 10;
+const HEADER_BYTES: usize = 80;
 
 fn options() -> WalOptions {
     WalOptions {
@@ -133,27 +134,117 @@ fn a_crash_at_any_step_of_cleaning_loses_nothing() {
     assert!(cleaned > 20, "{cleaned} segments were cleaned in all");
 }
 
+/// The offset of an entry's payload in the oldest segment.
+fn offset_of(disk: &SimDisk, index: u64) -> usize {
+    let wanted = payload(1, index);
+    disk.bytes(&disk.paths()[0]).windows(wanted.len()).position(|bytes| bytes == wanted).unwrap()
+}
+
+/// Cleans every segment, and checks that none was taken for damaged.
+async fn clean_all(wal: &Wal) {
+    wal.rewrite().await.unwrap();
+    // The writer cleans a segment after each round.
+    for _ in 0..wal.stats().segments + 1 {
+        wal.save_vote(2, Bytes::from_static(b"a vote")).await.unwrap();
+    }
+    assert!(!wal.stats().is_rewriting && wal.stats().segments_damaged == 0, "{:?}", wal.stats());
+}
+
 #[test]
-fn a_corrupt_segment_is_not_cleaned_so_that_recovery_detects_it() {
+fn a_tail_torn_at_any_byte_does_not_stop_cleaning() {
+    let disk = SimDisk::new();
+    let (path, tail) = run_process(async {
+        let (wal, _) = open(&disk).await.unwrap();
+        write_idle_group(&wal).await;
+        // Recovery would copy a nearly empty segment, and delete it with its tail.
+        let size = || disk.bytes(disk.paths().last().unwrap()).len();
+        let mut index = 1;
+        while !(4_000..6_000).contains(&size()) {
+            append(&wal, 2, index).await.unwrap();
+            index += 1;
+        }
+        wal.save_vote(2, Bytes::from_static(b"a vote")).await.unwrap();
+        let start = size();
+        append(&wal, 1, 41).await.unwrap();
+        (disk.paths().pop().unwrap(), start + 1..size())
+    });
+    for cut in tail {
+        let disk = disk.copy();
+        disk.truncate(&path, cut);
+        // The torn segment is the last one at the first start, and has a successor at the second.
+        for _ in 0..cut % 2 {
+            check(&run_process(async { open(&disk).await.unwrap().1 }));
+        }
+        run_process(async {
+            let (wal, found) = open(&disk).await.unwrap();
+            check(&found);
+            assert!(disk.paths().contains(&path), "the torn tail is gone");
+            clean_all(&wal).await;
+        });
+        assert!(!disk.paths().contains(&path));
+        check(&run_process(async { open(&disk).await.unwrap().1 }));
+    }
+}
+
+#[test]
+fn damage_to_a_purged_entry_does_not_stop_cleaning() {
     let disk = SimDisk::new();
     run_process(async {
         let (wal, _) = open(&disk).await.unwrap();
-        write_idle_group(&wal).await;
-        let oldest = disk.paths()[0].clone();
-        disk.flip(&oldest, 5_000, 1);
-        let mut refused = None;
-        for round in 0..20 {
-            if let Err(error) = write_busy_group(&wal, round * 40 + 1, 40).await {
-                refused = Some(error);
-                break;
-            }
+        for index in 1..=40 {
+            append(&wal, 1, index).await.unwrap();
         }
-        assert!(matches!(refused, Some(WalError::Overgrown { .. })), "{refused:?}");
-        assert!(disk.paths().contains(&oldest), "the witness is still there");
-        assert!(!wal.is_ended(), "groups go on with what asks for no room");
+        wal.purge(1, 3, Bytes::from_static(b"three")).await.unwrap();
+        disk.flip(&disk.paths()[0], offset_of(&disk, 3), 1);
+        clean_all(&wal).await;
     });
     let found = run_process(async { open(&disk).await.unwrap().1 });
-    assert!(found.suspect.contains_key(&1), "{:?}", found.suspect);
+    assert_eq!(found.groups[&1].entries, (4..=40).map(|index| (index, payload(1, index))).collect());
+}
+
+#[test]
+fn a_segment_with_a_lost_live_entry_is_kept_for_recovery_until_its_entries_are_purged() {
+    let damages: [fn(&SimDisk); 3] = [
+        |disk| disk.flip(&disk.paths()[0], offset_of(disk, 10), 1),
+        |disk| disk.flip(&disk.paths()[0], offset_of(disk, 10) - HEADER_BYTES, 1),
+        |disk| disk.truncate(&disk.paths()[0], offset_of(disk, 10) - HEADER_BYTES),
+    ];
+    for damage in damages {
+        let disk = SimDisk::new();
+        let before_purge = run_process(async {
+            let (wal, _) = open(&disk).await.unwrap();
+            write_idle_group(&wal).await;
+            wal.save_vote(1, Bytes::from_static(b"a vote")).await.unwrap();
+            damage(&disk);
+            let refused = write_busy_group(&wal, 1, 800).await;
+            assert!(matches!(refused, Err(WalError::Overgrown { .. })), "{refused:?}");
+            assert!(wal.stats().is_at_size_limit && !wal.is_ended());
+            let before_purge = disk.copy();
+            wal.purge(1, wal.stats().to_purge[&1], Bytes::from_static(b"purged")).await.unwrap();
+            for _ in 0..wal.stats().segments {
+                wal.save_vote(1, Bytes::from_static(b"a vote")).await.unwrap();
+            }
+            assert!(wal.admit(900).is_ok() && wal.stats().to_purge.is_empty(), "{:?}", wal.stats());
+            before_purge
+        });
+        assert!(run_process(async { open(&before_purge).await.unwrap().1 }).suspect.contains_key(&1));
+        assert!(run_process(async { open(&disk).await.unwrap().1 }).suspect.is_empty());
+    }
+}
+
+#[test]
+fn unattributed_damage_is_kept_until_it_is_released() {
+    let disk = SimDisk::new();
+    run_process(async { write_idle_group(&open(&disk).await.unwrap().0).await });
+    disk.flip(&disk.paths()[0], offset_of(&disk, 10) - HEADER_BYTES, 1);
+    run_process(async { open(&disk).await.unwrap().0.forget(1).await.unwrap() });
+    run_process(async {
+        let (wal, found) = open(&disk).await.unwrap();
+        assert!(found.unattributed.is_some());
+        wal.release_unattributed_damage().await.unwrap();
+        write_busy_group(&wal, 1, 800).await.unwrap();
+    });
+    assert_eq!(run_process(async { open(&disk).await.unwrap().1 }).unattributed, None);
 }
 
 #[test]

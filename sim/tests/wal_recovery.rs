@@ -273,7 +273,6 @@ fn truncation_purge_and_roll_are_remembered_and_old_segments_go() {
         wal.truncate_after(1, Some(190)).await.unwrap();
         append(&wal, 1, &[(191, "other")]).await.unwrap();
         assert!(wal.stats().segments > 3);
-        assert_eq!(wal.stats().pinning, [1]);
         wal.purge(1, 189, bytes("log id 189")).await.unwrap();
         append(&wal, 1, &[(192, "last")]).await.unwrap();
         assert!(wal.stats().segments <= 2, "{:?}", wal.stats());
@@ -450,6 +449,26 @@ fn on_a_full_device_accepted_entries_and_votes_go_through_and_space_brings_entri
     let (_, found) = run_process(open_as(&disk, IDENTITY, sizes)).unwrap();
     assert_eq!(found.groups[&1].entries.keys().copied().collect::<Vec<_>>(), [1, 2, 3, 4]);
     assert_eq!(found.groups[&1].vote, Some(bytes("a vote in the reserve")));
+}
+
+#[test]
+fn steady_requests_do_not_keep_a_log_full_after_space_is_freed() {
+    let disk = SimDisk::new();
+    let sizes = WalOptions { reserve_bytes: 16 << 10, queue_bytes: 8 << 10, round_bytes: 4 << 10, ..options() };
+    run_process(async {
+        let (wal, _) = open_as(&disk, IDENTITY, sizes).await.unwrap();
+        disk.set_capacity(Some(disk.used() + 50));
+        append(&wal, 1, &[(1, "fills the disk")]).await.unwrap();
+        assert!(wal.stats().full);
+        disk.set_capacity(None);
+        // The runtime's time is virtual.
+        let mut every = tokio::time::interval(std::time::Duration::from_millis(300));
+        for _ in 0..10 {
+            every.tick().await;
+            wal.save_vote(1, bytes("vote")).await.unwrap();
+        }
+        assert!(wal.admit(0).is_ok());
+    });
 }
 
 #[test]

@@ -43,7 +43,8 @@ pub struct Recovered {
     /// Until then, the log accepts no writes for it and keeps the affected files.
     pub suspect: BTreeMap<u64, Suspicion>,
     /// Set if durable bytes are damaged and no header tells whose they were. They may have held the only records of a
-    /// group, so the caller must treat any group that is in neither map as suspect.
+    /// group, so the caller must treat any group that is in neither map as suspect. No segment from the damaged one on
+    /// is deleted until [`Wal::release_unattributed_damage`] is called.
     pub unattributed: Option<Suspicion>,
 }
 
@@ -128,7 +129,7 @@ impl Wal {
             if let Some(parent) = dir.parent() {
                 disk.sync_dir(parent).await.map_err(|e| WalError::io(parent, e))?;
             }
-            let loaded = recovery::load(&disk, &dir, identity).await?;
+            let loaded = recovery::load(&disk, &dir, identity, &options).await?;
             let recovered = recovered(&loaded);
             let found = loaded.found;
             let next = loaded.groups.iter().map(|(id, group)| {
@@ -241,6 +242,15 @@ impl Wal {
     /// Class `Stop`.
     pub async fn rewrite(&self) -> Result<(), WalError> {
         self.request(0, Request::Rewrite).await
+    }
+
+    /// Allows the segment with [unattributed damage](Recovered::unattributed) to be deleted, after which recovery does
+    /// not report that damage again. The caller must have recorded it durably.
+    ///
+    /// # Errors
+    /// Class `Stop`.
+    pub async fn release_unattributed_damage(&self) -> Result<(), WalError> {
+        self.request(0, Request::ReleaseDamage).await
     }
 
     /// The groups that have had entries and have not been forgotten.

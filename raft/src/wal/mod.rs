@@ -11,7 +11,8 @@
 //!   groups that it may affect are reported as [`Recovered::suspect`], and all others open normally.
 //! - Entries that were admitted ([`Wal::admit`]) are never rejected for lack of space.
 //! - Disk usage falls again whatever the groups do. The entries that an idle group still needs are copied from an old
-//!   segment to the newest, and the old one is deleted.
+//!   segment to the newest, and the old one is deleted. A torn tail never prevents that. Damage to such an entry does,
+//!   until its group has purged it ([`WalStats::to_purge`]).
 //! - A failed append or sync ends the log. After a failed sync, the content of the disk is unknown, and the result of a
 //!   retry would be meaningless.
 //!

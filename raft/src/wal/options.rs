@@ -18,9 +18,8 @@ pub const SEGMENT_BYTES_MIN: u64 = 4 << 10;
 /// The largest segment size. Recovery reads each file into memory as a whole.
 pub const SEGMENT_BYTES_MAX: u64 = 256 << 20;
 
-/// When the log is opened, a last segment with at most this many bytes of records is copied into the new one. So a node
-/// in a restart loop does not accumulate small files.
-pub const SUPERSEDE_BYTES_MAX: u64 = 4 << 20;
+/// The upper limit of [`WalOptions::supersede_bytes_max`].
+const SUPERSEDE_BYTES_MAX: u64 = 4 << 20;
 
 /// The maximum number of groups on one node. The segment header lists them all, with eight bytes each.
 pub const GROUPS_MAX: usize = 1 << 20;
@@ -89,6 +88,13 @@ impl Default for WalOptions {
 }
 
 impl WalOptions {
+    /// When the log is opened, a last segment with at most this many bytes of records is copied into the new one. So a
+    /// node in a restart loop does not accumulate small files. It is a fraction of a segment, so that logs with small
+    /// segments, like the simulator's, also keep some with their torn tails.
+    pub(super) fn supersede_bytes_max(&self) -> u64 {
+        (self.segment_bytes / 4).min(SUPERSEDE_BYTES_MAX)
+    }
+
     /// Rejects options that contradict each other.
     pub(super) fn check(&self) -> Result<(), WalError> {
         let rules = [

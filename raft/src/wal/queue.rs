@@ -41,6 +41,7 @@ pub(super) enum Request {
     Purge(u64, Bytes),
     Forget,
     Rewrite,
+    ReleaseDamage,
     Close,
 }
 
@@ -54,7 +55,7 @@ impl Request {
         match self {
             Self::Append(entries) => entries.iter().map(|(_, payload)| frame_bytes(payload.bytes())).sum(),
             Self::Vote(bytes) | Self::Committed(bytes) | Self::Purge(_, bytes) => frame_bytes(bytes.len()),
-            Self::Truncate(_) | Self::Forget | Self::Rewrite | Self::Close => frame_bytes(8),
+            Self::Truncate(_) | Self::Forget | Self::Rewrite | Self::ReleaseDamage | Self::Close => frame_bytes(8),
         }
     }
 }
@@ -151,7 +152,7 @@ impl Queue {
         if state.full {
             return Err(WalError::Full { wanted: options.reserve_bytes });
         }
-        if state.stats.live_bytes >= options.max_live_bytes {
+        if state.stats.is_at_size_limit {
             return Err(WalError::Overgrown { live: state.stats.live_bytes, limit: options.max_live_bytes });
         }
         // Always admit a request if no other is pending. One that is larger than the limit must not be rejected
@@ -309,7 +310,8 @@ impl State {
         if let Some(error) = &self.ended {
             return Err(error.clone());
         }
-        let needs_group = !matches!(request, Request::Forget | Request::Rewrite | Request::Close);
+        let needs_group =
+            !matches!(request, Request::Forget | Request::Rewrite | Request::ReleaseDamage | Request::Close);
         if self.suspects.contains(&group) && needs_group {
             return Err(WalError::Suspect { group });
         }
@@ -341,7 +343,7 @@ impl State {
                 self.suspects.remove(&group);
                 self.stats.groups_forgotten += 1;
             }
-            Request::Rewrite => {}
+            Request::Rewrite | Request::ReleaseDamage => {}
             Request::Close => self.ended = Some(WalError::Closed),
             Request::Vote(_) | Request::Committed(_) => drop(self.next.entry(group).or_default()),
         }

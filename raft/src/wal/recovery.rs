@@ -10,11 +10,11 @@ use stoa_env::{Disk, planted};
 
 use super::frame::{self, Item, Kind, Position};
 use super::hard_state::HardState;
-use super::options::{SEGMENT_FILE_BYTES_MAX, SUPERSEDE_BYTES_MAX};
+use super::options::SEGMENT_FILE_BYTES_MAX;
 use super::replay::{Copied, GroupReplay, Replay, frame_to_copy};
 use super::retained::RetainedSegments;
 use super::segment::{self, HeaderError, Name, SegmentHeader, segment_name};
-use super::{Suspicion, WalError, WalIdentity};
+use super::{Suspicion, WalError, WalIdentity, WalOptions};
 
 /// The recovered state, and the files that must be written and removed before it may be used.
 #[derive(Debug)]
@@ -54,10 +54,17 @@ pub(super) struct LoadedSegment {
     pub bytes: u64,
     /// The size of its preamble, which holds the state at the time that it was created.
     pub preamble: u64,
+    /// The bytes at its end that are not part of the log: a tail that was torn, or copied to the next segment.
+    pub ignored_bytes: u64,
 }
 
 /// Reads the log in `dir` without modifying it.
-pub(super) async fn load(disk: &WalDisk, dir: &Path, identity: WalIdentity) -> Result<Loaded, WalError> {
+pub(super) async fn load(
+    disk: &WalDisk,
+    dir: &Path,
+    identity: WalIdentity,
+    options: &WalOptions,
+) -> Result<Loaded, WalError> {
     let (ids, drafts, highest) = names(disk, dir).await?;
     let next_segment = highest.checked_add(1).ok_or_else(|| {
         let text =
@@ -77,7 +84,7 @@ pub(super) async fn load(disk: &WalDisk, dir: &Path, identity: WalIdentity) -> R
         }
     }
     if let Some(last) = current {
-        walk.last(&last);
+        walk.last(&last, options.supersede_bytes_max());
         retained.add(last.bytes);
         retained.release_sparse(walk.replay.entries());
     }
@@ -159,12 +166,12 @@ impl Walk {
             // The next header is damaged or refers to a missing segment, so rely on what is attested or intact here.
             _ => durable_end(file, &items).max(tail_end(&items, 0, file.bytes.len())),
         };
-        let first = self.enter(file);
+        let first = self.enter(file, valid);
         self.durable(file, &items, valid, first);
     }
 
     /// Rules 4 and 5: replays the last segment. Anything that is not attested as durable may be a torn tail.
-    fn last(&mut self, file: &File) {
+    fn last(&mut self, file: &File, supersede_bytes_max: u64) {
         let items = frame::scan(&file.bytes, file.id, self.salt);
         let durable = durable_end(file, &items);
         let end = tail_end(&items, durable, file.bytes.len());
@@ -172,11 +179,11 @@ impl Walk {
         let is_undamaged = file.header.is_some()
             && durable <= file.bytes.len() as u64
             && !items.iter().any(|item| item.offset() < durable && matches!(item, Item::Damage { .. }));
-        let first = self.enter(file);
+        let first = self.enter(file, durable);
         let body: u64 = items.iter().filter_map(frame_to_copy).map(|(_, bytes)| frame::frame_bytes(bytes.len())).sum();
         let split = match &file.header {
-            // Rule 6: a small intact segment is copied into the new one and deleted.
-            Some(header) if is_undamaged && body <= SUPERSEDE_BYTES_MAX => {
+            // Rule 8: a small intact segment is copied into the new one and deleted.
+            Some(header) if is_undamaged && body <= supersede_bytes_max => {
                 self.continues = Position { segment: header.previous, offset: header.previous_valid };
                 self.chain.pop();
                 self.replaced = Some(file.id);
@@ -199,9 +206,9 @@ impl Walk {
         }
     }
 
-    /// Starts a segment, and returns whether it is the first of its chain. Rule 2: a break starts a new chain, whose
-    /// first hard state reveals whether any needed entries are missing.
-    fn enter(&mut self, file: &File) -> bool {
+    /// Starts a segment that ends at the offset `valid`, and returns whether it is the first of its chain. Rule 2: a
+    /// break starts a new chain, whose first hard state reveals whether any needed entries are missing.
+    fn enter(&mut self, file: &File, valid: u64) -> bool {
         let before = self.chain.last().map_or(0, |segment| segment.id);
         let continues = file.header.as_ref().is_none_or(|header| header.previous == before);
         if !continues {
@@ -209,7 +216,8 @@ impl Walk {
             self.replay = Replay::default();
         }
         let preamble = file.header.as_ref().map_or(0, |header| header.preamble);
-        self.chain.push(LoadedSegment { id: file.id, bytes: file.bytes.len() as u64, preamble });
+        let bytes = file.bytes.len() as u64;
+        self.chain.push(LoadedSegment { id: file.id, bytes, preamble, ignored_bytes: bytes.saturating_sub(valid) });
         self.chain.len() == 1
     }
 

@@ -1,5 +1,7 @@
 //! The statistics of the log.
 
+use std::collections::BTreeMap;
+
 use stoa_protocol::message::WalPosition;
 
 /// The log's statistics. Counters and maximums start when it is opened.
@@ -11,8 +13,11 @@ pub struct WalStats {
     pub live_bytes_worst: u64,
     /// The number of segment files.
     pub segments: u64,
-    /// The first few groups that need the oldest segment. Compacting their logs frees space.
-    pub pinning: Vec<u64>,
+    /// If the oldest segment cannot be cleaned because it is damaged: the last index that each group has in it. No
+    /// segment is deleted until these groups have purged those entries.
+    pub to_purge: BTreeMap<u64, u64>,
+    /// The number of segments that could not be cleaned because they are damaged.
+    pub segments_damaged: u64,
     /// The number of syncs.
     pub syncs: u64,
     /// The number of frames that syncs have made durable. The ratio to `syncs` shows how well group commit works.
@@ -33,10 +38,12 @@ pub struct WalStats {
     pub groups_forgotten: u64,
     /// Whether a segment from before the last [rewrite](super::Wal::rewrite) is left.
     pub is_rewriting: bool,
-    /// Whether a rewrite cannot finish, because a segment from before it is retained due to damage.
+    /// Whether a rewrite cannot finish, because a segment from before it is retained for a suspect group.
     pub is_rewrite_blocked: bool,
     /// Whether the disk is full, so that entries are rejected.
     pub full: bool,
+    /// Whether the segments have reached their size limit, so that entries are rejected.
+    pub is_at_size_limit: bool,
     /// The durable end of the log.
     pub height: WalPosition,
 }

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use super::timeout_disk::{WalDisk, WalFile};
 use bytes::Bytes;
+use futures_util::FutureExt;
 use stoa_env::task::BatchWaiter;
 use stoa_env::{BootTime, Clock, Disk, DiskFile, planted};
 
@@ -45,9 +46,6 @@ const RESERVE_RETRY: Duration = Duration::from_secs(1);
 /// A round up to this size is appended and synced in one disk operation, which saves two thread wakeups. A larger append
 /// would take long enough to distort the reported duration of the sync.
 const COMBINED_BYTES_MAX: u64 = 64 << 10;
-/// The maximum number of groups in [`WalStats::pinning`](super::WalStats::pinning): enough to act on, and few enough to
-/// print.
-const PINNING_MAX: usize = 16;
 
 /// What the writer must know about a segment file to decide when to delete it.
 struct Segment {
@@ -55,6 +53,10 @@ struct Segment {
     bytes: u64,
     /// The size of its preamble, which is part of `bytes`.
     preamble: u64,
+    /// The bytes at its end that are not part of the log: a tail that was torn, or copied to the next segment.
+    ignored_bytes: u64,
+    /// Whether cleaning could not read its live entries. It is then deleted once their groups have purged them.
+    is_damaged: bool,
     entries_by_group: BTreeMap<u64, GroupEntries>,
 }
 
@@ -82,7 +84,7 @@ impl GroupEntries {
 
 impl Segment {
     fn new(id: u64, bytes: u64, preamble: u64) -> Self {
-        Self { id, bytes, preamble, entries_by_group: BTreeMap::new() }
+        Self { id, bytes, preamble, ignored_bytes: 0, is_damaged: false, entries_by_group: BTreeMap::new() }
     }
 
     /// The bytes of its records, excluding the preamble. The first segment after a start also has entries in its
@@ -121,7 +123,7 @@ pub(super) struct Writer {
     preamble: u64,
     groups: BTreeMap<u64, HardState>,
     segments: VecDeque<Segment>,
-    /// The oldest segment with damage that belongs to no known group. It is never deleted.
+    /// The oldest segment with damage that belongs to no known group, until the caller has recorded that damage.
     oldest_damaged: Option<u64>,
     /// Segments before this one are cleaned regardless of how much of them is live.
     rewrite_before: u64,
@@ -169,8 +171,14 @@ impl Writer {
         }
         disk.sync_dir(&dir).await.map_err(|e| WalError::io(&dir, e))?;
 
-        let mut segments: VecDeque<Segment> =
-            loaded.segments.iter().map(|found| Segment::new(found.id, found.bytes, found.preamble)).collect();
+        let mut segments: VecDeque<Segment> = loaded
+            .segments
+            .iter()
+            .map(|found| Segment {
+                ignored_bytes: found.ignored_bytes,
+                ..Segment::new(found.id, found.bytes, found.preamble)
+            })
+            .collect();
         segments.push_back(Segment::new(loaded.next_segment, length, length));
         for (group, replay) in &loaded.groups {
             for (index, (segment, payload)) in &replay.entries {
@@ -210,7 +218,19 @@ impl Writer {
     pub(super) async fn run(mut self) {
         let _end = EndOnDrop(self.queue.clone());
         let mut batch_waiter = BatchWaiter::default();
+        // The timer outlives the rounds, so that steady requests cannot postpone the attempt.
+        let mut reserve_retry = None;
         loop {
+            if self.lacks_reserve() {
+                let retry = reserve_retry.get_or_insert_with(|| Box::pin(stoa_env::sleep(RESERVE_RETRY)));
+                if retry.now_or_never().is_some() {
+                    reserve_retry = None;
+                    if let Err(error) = self.fill_reserve().await {
+                        return self.fail(&error);
+                    }
+                    continue;
+                }
+            }
             self.queue.gather().await;
             let queue = &self.queue;
             batch_waiter.wait_for_batch(|| queue.pending()).await;
@@ -231,19 +251,14 @@ impl Writer {
                         return;
                     }
                 }
-                Taken::Nothing if self.lacks_reserve() => {
-                    tokio::select! {
+                Taken::Nothing => match &mut reserve_retry {
+                    Some(retry) => tokio::select! {
                         biased;
                         () = self.queue.wait() => {}
-                        () = stoa_env::sleep(RESERVE_RETRY) => {
-                            if let Err(error) = self.fill_reserve().await {
-                                self.queue.end(error);
-                                return;
-                            }
-                        }
-                    }
-                }
-                Taken::Nothing => self.queue.wait().await,
+                        () = retry => {}
+                    },
+                    None => self.queue.wait().await,
+                },
             }
         }
     }
@@ -327,6 +342,7 @@ impl Writer {
                 self.rewrite_before = self.at.segment;
                 self.publish();
             }
+            Request::ReleaseDamage => self.oldest_damaged = None,
             Request::Close => {
                 // The mark can only attest frames that are already durable. Recovery then recognizes damage before it
                 // as corruption.
@@ -497,7 +513,7 @@ impl Writer {
         self.segments.iter().take(older).take_while(free).count()
     }
 
-    /// The oldest damaged segment. It and all later segments must be kept.
+    /// The oldest segment in which recovery found damage that has not been dealt with. It and all later segments must be kept.
     fn first_pinned_segment(&self) -> u64 {
         let damaged = self.groups.values().filter_map(|state| state.suspect.map(|found| found.segment));
         damaged.chain(self.oldest_damaged).min().unwrap_or(u64::MAX)
@@ -530,10 +546,9 @@ impl Writer {
     }
 
     fn publish(&self) {
-        let oldest = self.segments.front().filter(|_| self.segments.len() > 1);
-        let pinning = oldest
-            .map(|segment| self.live_groups(segment).map(|(group, _)| group).take(PINNING_MAX).collect())
-            .unwrap_or_default();
+        let damaged = self.segments.front().filter(|oldest| oldest.is_damaged);
+        let live_groups = damaged.into_iter().flat_map(|segment| self.live_groups(segment));
+        let to_purge = live_groups.map(|(group, entries)| (group, entries.last)).collect();
         let live = self.live_bytes();
         let to_rewrite = self.segment_to_rewrite();
         let is_blocked = to_rewrite.is_some_and(|id| id >= self.first_pinned_segment());
@@ -542,7 +557,8 @@ impl Writer {
             stats.live_bytes = live;
             stats.live_bytes_worst = stats.live_bytes_worst.max(live);
             stats.segments = self.segments.len() as u64;
-            stats.pinning = pinning;
+            stats.to_purge = to_purge;
+            stats.is_at_size_limit = live >= self.options.max_live_bytes;
             (stats.is_rewriting, stats.is_rewrite_blocked) = (to_rewrite.is_some(), is_blocked);
         });
     }

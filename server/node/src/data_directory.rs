@@ -65,6 +65,9 @@ impl DataDirectory {
             identity.write(&disk).await?;
         }
         let damage = Damage::find(&disk, &recovered).await?;
+        if recovered.unattributed.is_some() {
+            wal.release_unattributed_damage().await?;
+        }
         let rollback_check = RollbackCheck::load(&disk, &bounds).await?;
         let env = ReplicaEnvironment {
             disk,

@@ -17,6 +17,8 @@ pub enum Bug {
     RetryFailedFsync,
     /// Corruption inside the log is truncated like a torn tail.
     TruncateMiddle,
+    /// Log cleaning takes a torn tail for damage.
+    CleanTornTail,
     /// Recovery treats an unsynced tail of the log as durable.
     BelieveUnsyncedTail,
     /// A write is acknowledged when only one replica has it.

@@ -12,11 +12,15 @@
 //!
 //! At most half of the freed bytes are copied, so cleaning at most doubles the bytes written. While the live entries
 //! take less than a quarter of the size limit, some segments can always be freed.
+//!
+//! Only the part of a segment that recovery would replay is read, so a torn tail is irrelevant. Damage within that part
+//! matters only if it may have hit a live entry. The groups still have their entries in memory, so they can then take
+//! snapshots and purge them, after which the segment is deleted without being read.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use stoa_env::Disk;
+use stoa_env::{Disk, planted};
 
 use super::{GroupEntries, Writer};
 use crate::wal::WalError;
@@ -39,6 +43,9 @@ impl Writer {
     /// segments are at most half live. Segment preambles do not count as freed, because the segment that receives the
     /// copies has one too.
     pub(super) fn wants_cleaning(&self) -> bool {
+        if self.segments.front().is_some_and(|oldest| oldest.is_damaged) {
+            return false;
+        }
         if self.segment_to_rewrite().is_some_and(|id| id < self.first_pinned_segment() && !self.lacks_reserve()) {
             return true;
         }
@@ -70,16 +77,17 @@ impl Writer {
         let operation = "reading an old segment to reclaim it";
         let oldest = self.segments.front().expect("there is always a current segment");
         let (id, ranges) = (oldest.id, self.live_ranges(oldest));
+        let valid = if planted!(CleanTornTail) { oldest.bytes } else { oldest.bytes - oldest.ignored_bytes };
         let path = self.dir.join(segment_name(id));
         let file = self.disk.read(&path, SEGMENT_FILE_BYTES_MAX).await.map_err(|e| WalError::failed(operation, e))?;
-        let Some(entries) = live_entries(&file, id, self.salt, &ranges) else {
-            // The file is corrupt, and is the only evidence of that. Keep it, so that the next recovery finds the
-            // affected groups.
+        let valid = file.get(..valid as usize).map(|valid| file.slice_ref(valid));
+        let Some(entries) = valid.and_then(|valid| live_entries(&valid, id, self.salt, &ranges)) else {
             tracing::error!(
                 segment = id,
-                "an old write-ahead log segment is damaged; it and all later segments are retained"
+                "an old write-ahead log segment is damaged; snapshots will replace its entries. Check the disk"
             );
-            self.oldest_damaged = Some(self.oldest_damaged.map_or(id, |oldest_damaged| oldest_damaged.min(id)));
+            self.segments.front_mut().expect("there is always a current segment").is_damaged = true;
+            self.queue.update_stats(|stats| stats.segments_damaged += 1);
             self.publish();
             return Ok(());
         };
@@ -114,7 +122,7 @@ impl Writer {
     }
 }
 
-/// The live entries of a segment, or `None` if the file is damaged. If an index was truncated and appended again in the
+/// The live entries of a segment, or `None` if one may be damaged. If an index was truncated and appended again in the
 /// same segment, the last version counts.
 fn live_entries(
     file: &Bytes,
@@ -122,16 +130,17 @@ fn live_entries(
     salt: u32,
     ranges: &BTreeMap<u64, (Option<u64>, u64)>,
 ) -> Option<Vec<(u64, u64, Bytes)>> {
-    let mut groups: BTreeMap<u64, BTreeMap<u64, Bytes>> = BTreeMap::new();
+    let mut groups: BTreeMap<u64, BTreeMap<u64, Option<Bytes>>> = BTreeMap::new();
     for item in frame::scan(file, segment, salt) {
-        let Item::Frame(header, payload) = item else { return None };
+        let header = item.header()?;
+        let payload = if let Item::Frame(_, payload) = item { Some(payload) } else { None };
         if !ranges.contains_key(&header.group) {
             continue;
         }
         let entries = groups.entry(header.group).or_default();
         match header.kind {
-            Kind::Entry | Kind::Moved => drop(entries.insert(header.index, file.slice_ref(payload))),
-            Kind::Truncate if payload.is_empty() => entries.clear(),
+            Kind::Entry | Kind::Moved => drop(entries.insert(header.index, payload.map(|bytes| file.slice_ref(bytes)))),
+            Kind::Truncate if header.payload_len == 0 => entries.clear(),
             Kind::Truncate => entries.retain(|index, _| *index <= header.index),
             Kind::Forget => entries.clear(),
             _ => {}
@@ -141,7 +150,9 @@ fn live_entries(
     for (group, entries) in groups {
         let (purged, last) = ranges[&group];
         let needed = entries.into_iter().filter(|(index, _)| purged.is_none_or(|upto| *index > upto) && *index <= last);
-        live.extend(needed.map(|(index, payload)| (group, index, payload)));
+        for (index, payload) in needed {
+            live.push((group, index, payload?));
+        }
     }
     Some(live)
 }

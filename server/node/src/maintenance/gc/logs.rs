@@ -12,8 +12,10 @@
 
 use std::sync::Arc;
 
+use stoa_protocol::LogIndex;
 use stoa_protocol::versions::{PLACEMENT_VERSION, WRITES_VERSION};
-use stoa_raft::CompactionLimits;
+use stoa_raft::wal::WalStats;
+use stoa_raft::{CompactionLimits, Replica};
 
 use super::GarbageCollector;
 use crate::replicas::{HostedReplica, StartupCatchUp};
@@ -63,10 +65,10 @@ impl GarbageCollector {
             let after_max = if over { 0 } else { bounds.after_max };
             let size = if hosted.replica.is_leader() { hosted.view.reader().memory().logical_bytes } else { 0 };
             let lagging_max = bounds.lagging_max.max(fair_share.min(size / LAGGING_SHARE));
-            hosted.replica.compact_log(CompactionLimits { after_max, lagging_max, ..bounds }).await;
+            compact_log(&hosted.replica, CompactionLimits { after_max, lagging_max, ..bounds }, &log).await;
         }
         if let Some(replica) = self.table.metadata_replica() {
-            replica.compact_log(bounds).await;
+            compact_log(&replica, bounds, &log).await;
         }
     }
 
@@ -87,6 +89,16 @@ impl GarbageCollector {
     pub(crate) fn replay_budget(&self, startup: &mut StartupCatchUp) -> u64 {
         if startup.is_over(&self.table) { self.ctx.options.replay_log_bytes } else { u64::MAX }
     }
+}
+
+/// Applies the limits. A replica with entries in a damaged segment instead replaces those by a snapshot, because the
+/// write-ahead log cannot free any space before that.
+async fn compact_log(replica: &Replica, mut limits: CompactionLimits, log: &WalStats) {
+    if let Some(last) = log.to_purge.get(&replica.partition().0) {
+        let after_max = if replica.has_snapshot_of(LogIndex(*last)) { limits.after_max } else { 0 };
+        limits = CompactionLimits { after_max, kept_max: 0, lagging_max: 0 };
+    }
+    replica.compact_log(limits).await;
 }
 
 #[derive(Debug, Clone, Copy)]
