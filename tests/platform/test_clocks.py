@@ -65,6 +65,7 @@ def test_a_jump_of_all_clocks_changes_nothing(shop: Cluster) -> None:
         shop.launch()
         wait_for_fault(shop, "stoa clock accept")
         until(lambda: shop.run("status", "--json").output.count('"clock_skew"') == len(NODES))
+        assert "clock_skew" in shop.run("status").output
         assert "but yours shows" in shop.run("clock", "accept").output
         shop.write("shop/plain", rows(events), None, node=events)
         shop.write("shop/buys", rows(5))

@@ -85,7 +85,10 @@ impl<'a> Survey<'a> {
     /// The report of a node that can append to its log.
     fn writable(&self, node: NodeId) -> Option<&'a NodeReport> {
         let stops_writes = |fault: &Fault| {
-            matches!(fault.cause, Cause::ShuttingDown | Cause::DataMissing | Cause::DiskFull | Cause::DiskStalled)
+            matches!(
+                fault.cause,
+                Cause::ShuttingDown | Cause::DataMissing | Cause::DiskFull | Cause::DiskStalled | Cause::LogFull
+            )
         };
         self.report(node).filter(|report| !report.faults.iter().any(stops_writes))
     }

@@ -226,6 +226,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
         self.services.ctx.map_version()
     }
 
+    /// The write-ahead log.
+    pub fn wal(&self) -> &stoa_raft::wal::Wal {
+        &self.services.ctx.env.wal
+    }
+
     /// This node's replica of the metadata group, if it has one.
     pub fn metadata_replica(&self) -> Option<Arc<Replica>> {
         self.services.replicas.table.metadata_replica()
@@ -297,6 +302,11 @@ impl<D: Disk, T: Transport> Node<D, T> {
     /// Records that the data directory is gone or read-only, and how that shows. The fault lasts until a restart.
     pub fn note_data_directory_lost(&self, why: &str) {
         self.services.replicas.table.note_data_directory_lost(why)
+    }
+
+    /// Records why the certificate files cannot be used, or with `None`, that they can.
+    pub fn note_certificate_problem(&self, problem: Option<&str>) {
+        self.services.maintenance.health.note_certificate_problem(problem)
     }
 
     /// Records a number that is equal for all nodes on this machine.

@@ -23,6 +23,7 @@ pub mod demo;
 pub mod dev;
 mod http;
 mod local;
+mod loops;
 pub mod operator;
 mod process;
 pub mod statistics;

@@ -1,4 +1,4 @@
-//! After a CA rotation, a running client reports that its certificate is rejected, and recovers once the files are renewed.
+//! Running clients and nodes report certificates that they cannot use, and recover once the files are renewed.
 
 use std::fs;
 use std::time::Duration;
@@ -8,11 +8,14 @@ use stoa::certs::ensure_local;
 use stoa::local_cluster::ZONES;
 use stoa_client::{Client, ReadOptions, Rows, credentials};
 use stoa_env::{Clock, RealClock};
+use stoa_protocol::health::Cause;
 use stoa_tests::items::{VIEW, define};
+use stoa_tests::operator::healthy;
 use stoa_tests::start;
 use stoa_tests::wait::until;
 
 use crate::PROGRAM;
+use crate::faults::reporting::reported;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_reports_a_rejected_certificate_and_picks_up_the_renewed_one() -> anyhow::Result<()> {
@@ -54,4 +57,14 @@ async fn a_client_reports_a_rejected_certificate_and_picks_up_the_renewed_one() 
         Ok(())
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_cannot_read_its_certificate_is_unhealthy_until_it_can() -> anyhow::Result<()> {
+    let cluster = start("unreadable_certificate", PROGRAM, 1).await?;
+    let (key, moved) = (cluster.certs().join("node-2.key"), cluster.dir().join("moved.key"));
+    fs::rename(&key, &moved)?;
+    reported(&cluster, 2, Cause::CertificatesUnusable, "node-2.key").await?;
+    fs::rename(&moved, &key)?;
+    healthy(&cluster).await
 }

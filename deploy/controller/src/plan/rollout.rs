@@ -154,7 +154,11 @@ fn blocker(world: &World, set: &Set, pod: &Pod) -> Option<String> {
 
 /// Full memory and a wrong clock are not the template's fault.
 fn own_fault<'a>(world: &'a World, set: &Set, pod: &Pod) -> Option<&'a Fault> {
-    world.node(set, pod.ordinal)?.faults.iter().find(|fault| fault.cause != Cause::MemoryFull && !fault.is_clock_skew())
+    world
+        .node(set, pod.ordinal)?
+        .faults
+        .iter()
+        .find(|fault| !matches!(fault.cause, Cause::MemoryFull | Cause::ClockSkew))
 }
 
 /// `can-stop` would let a faulty release spread through the rest of its zone.

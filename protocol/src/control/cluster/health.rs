@@ -45,6 +45,8 @@ causes! {
     DiskFull = "disk_full",
     /// Writes to the log disk do not complete.
     DiskStalled = "disk_stalled",
+    /// The write-ahead log has reached its size limit, and rejects writes.
+    LogFull = "log_full",
     /// The node has reached its memory limit.
     MemoryFull = "memory_full",
     /// The node cannot reach a running node that it shares a partition with.
@@ -59,7 +61,11 @@ causes! {
     Lagging = "lagging",
     /// The node's copy of the metadata, including permissions, may be out of date.
     MetadataStale = "metadata_stale",
-    /// [Clock skew](Fault::is_clock_skew), or a cause reported by a different release.
+    /// The node's clock differs from cluster time, or is behind its data.
+    ClockSkew = "clock_skew",
+    /// The node's certificate files cannot be read or used, so it keeps earlier certificates and could not restart.
+    CertificatesUnusable = "certificates_unusable",
+    /// A cause reported by a different release.
     Other = "other",
 }
 
@@ -84,13 +90,7 @@ pub struct Fault {
 }
 crate::wire_struct!(Fault { cause, detail });
 
-/// [`Cause`] cannot gain variants, so this start of the description identifies clock skew. It must never change.
-const CLOCK_SKEW_PREFIX: &str = "its clock is ";
-
 impl Fault {
-    /// The [name](Self::name) of clock skew.
-    pub const CLOCK_SKEW: &str = "clock_skew";
-
     /// A fault with a description.
     pub fn new(cause: Cause, detail: impl Into<String>) -> Self {
         Self { cause, detail: detail.into() }
@@ -100,17 +100,7 @@ impl Fault {
     pub fn clock_skew(ahead_us: i64, reference: &str) -> Self {
         let seconds = (ahead_us.unsigned_abs() + 500_000) / 1_000_000;
         let direction = if ahead_us < 0 { "behind" } else { "ahead of" };
-        Self::new(Cause::Other, format!("{CLOCK_SKEW_PREFIX}{seconds} s {direction} {reference}"))
-    }
-
-    /// Whether it reports a wrong clock.
-    pub fn is_clock_skew(&self) -> bool {
-        self.cause == Cause::Other && self.detail.starts_with(CLOCK_SKEW_PREFIX)
-    }
-
-    /// The name of its cause in JSON and in metric labels.
-    pub fn name(&self) -> &'static str {
-        if self.is_clock_skew() { Self::CLOCK_SKEW } else { self.cause.name() }
+        Self::new(Cause::ClockSkew, format!("its clock is {seconds} s {direction} {reference}"))
     }
 }
 

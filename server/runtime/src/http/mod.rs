@@ -57,6 +57,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, watch};
 
 use crate::config::{Config, HttpConfig};
+use crate::loops::Loops;
 use node_handle::NodeHandle;
 use problem::Problem;
 
@@ -95,6 +96,7 @@ impl HttpServer {
         http: &HttpConfig,
         connections_max: usize,
         credentials: watch::Receiver<Credentials>,
+        loops: &Loops,
     ) -> anyhow::Result<Self> {
         let state = Arc::new(ServerState {
             config: config.clone(),
@@ -124,7 +126,7 @@ impl HttpServer {
         let listener =
             listen::bind(http.listen).with_context(|| format!("http.listen: cannot listen on {}", http.listen))?;
         server.addr = listener.local_addr()?;
-        stoa_env::spawn("listen for HTTP", listen::listen(listener, state));
+        loops.spawn("listen for HTTP", listen::listen(listener, state));
         tracing::info!(target: "stoa::http", "the HTTP port is open at {}", server.url());
         Ok(server)
     }
@@ -135,10 +137,15 @@ impl HttpServer {
     }
 
     /// Starts serving requests for `node`. Must be called on the node's runtime.
-    pub fn serve<T: Transport>(&self, node: Arc<Node<RealDisk, T>>, native: RealTransport) -> anyhow::Result<()> {
+    pub fn serve<T: Transport>(
+        &self,
+        node: Arc<Node<RealDisk, T>>,
+        native: RealTransport,
+        loops: &Loops,
+    ) -> anyhow::Result<()> {
         let node_runtime = tokio::runtime::Handle::current();
         let _runtime_guard = self.runtime.as_ref().map(Runtime::enter);
-        let node = NodeHandle::new(node, native, node_runtime, self.state.credentials.clone())?;
+        let node = NodeHandle::new(node, native, node_runtime, self.state.credentials.clone(), loops)?;
         assert!(self.state.node.set(node).is_ok(), "a port has one node");
         Ok(())
     }

@@ -26,6 +26,7 @@ use tokio::sync::{OnceCell, watch};
 
 use super::context::RequestContext;
 use super::problem::Problem;
+use crate::loops::Loops;
 
 /// How long a response waits for a change to reach this node's copy of the catalog.
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(2);
@@ -238,10 +239,11 @@ impl NodeHandle {
         native: RealTransport,
         node_runtime: Handle,
         mut credentials: watch::Receiver<Credentials>,
+        loops: &Loops,
     ) -> anyhow::Result<Self> {
         let others = RealTransport::client_only(credentials.borrow_and_update().clone(), QuicOptions::default())?;
         let renewed = others.clone();
-        stoa_env::spawn("renew the port's certificate", async move {
+        loops.spawn("renew the port's certificate", async move {
             while credentials.changed().await.is_ok() {
                 renewed.renew(credentials.borrow_and_update().clone());
             }

@@ -89,7 +89,7 @@ pub struct NodeFault {
 
 impl From<&Fault> for NodeFault {
     fn from(fault: &Fault) -> Self {
-        Self { cause: fault.name(), detail: fault.detail.clone() }
+        Self { cause: fault.cause.name(), detail: fault.detail.clone() }
     }
 }
 

@@ -1,15 +1,17 @@
 //! Loads this node's certificates, reloads them when they change, and warns before they expire.
 //!
 //! To renew a certificate, replace its files. They are reread every [`RELOAD_INTERVAL`]. New connections use the new
-//! certificate, and existing ones stay open. Unusable files, such as a partial update or another node's certificate,
-//! are logged and the current certificate stays in use.
+//! certificate, and existing ones stay open. While the files are unreadable or unusable, such as a partial update or
+//! another node's certificate, the current certificate stays in use. If that lasts, it is a fault of the node.
 
 use std::path::PathBuf;
+use std::sync::Weak;
 use std::time::Duration;
 
 use anyhow::Context;
 use stoa_env::transport::revocation::RevocationList;
-use stoa_env::{BootTime, Clock, Credentials, PeerIdentity, QuicTransport, RealClock};
+use stoa_env::{BootTime, Clock, Credentials, PeerIdentity, QuicTransport, RealClock, RealDisk};
+use stoa_node::Node;
 use stoa_protocol::NodeId;
 use tokio::sync::watch;
 
@@ -38,8 +40,6 @@ pub(super) struct Certificates {
     revoked: RevocationList,
     /// The file contents that the current credentials came from.
     contents: Vec<Vec<u8>>,
-    /// The last unusable contents, remembered so that they are logged only once.
-    rejected: Vec<Vec<u8>>,
 }
 
 #[derive(Clone)]
@@ -65,11 +65,12 @@ impl Files {
         })
     }
 
-    fn contents(&self) -> std::io::Result<Vec<Vec<u8>>> {
-        [&self.ca, &self.cert, &self.key].into_iter().map(std::fs::read).collect()
+    fn contents(&self) -> anyhow::Result<Vec<Vec<u8>>> {
+        let read = |path: &PathBuf| std::fs::read(path).with_context(|| format!("cannot read {}", path.display()));
+        [&self.ca, &self.cert, &self.key].into_iter().map(read).collect()
     }
 
-    async fn read_in_background(self) -> std::io::Result<Vec<Vec<u8>>> {
+    async fn read_in_background(self) -> anyhow::Result<Vec<Vec<u8>>> {
         run_on_thread("certificates", move || self.contents()).await?
     }
 
@@ -99,7 +100,7 @@ impl Certificates {
         let contents = files.contents().unwrap_or_default();
         let revoked = RevocationList::default();
         let credentials = watch::Sender::new(files.credentials(config.node)?.with_revocation_list(revoked.clone()));
-        Ok(Self { node: config.node, files, credentials, revoked, contents, rejected: Vec::new() })
+        Ok(Self { node: config.node, files, credentials, revoked, contents })
     }
 
     pub(super) fn credentials(&self) -> Credentials {
@@ -111,9 +112,10 @@ impl Certificates {
         self.credentials.subscribe()
     }
 
-    /// Reloads the certificates of `transport` and warns about expiry. Never returns.
-    pub(super) async fn renew(mut self, transport: QuicTransport) {
+    /// Reloads the certificates of `transport`, tells the node of problems, and warns about expiry. Never returns.
+    pub(super) async fn renew(mut self, node: Weak<Node<RealDisk>>, transport: QuicTransport) {
         let mut warned: Option<BootTime> = None;
+        let mut last_problem = None;
         loop {
             let now = RealClock.boot();
             let (from, until) = self.credentials.borrow().validity();
@@ -128,37 +130,36 @@ impl Certificates {
             }
             tokio::time::sleep(RELOAD_INTERVAL).await;
             let contents = self.files.clone().read_in_background().await;
-            if self.reload(contents, &transport) {
+            let reloaded = contents.and_then(|contents| self.reload(contents, &transport));
+            if matches!(reloaded, Ok(true)) {
                 warned = None;
             }
+            let problem = reloaded.err().map(|error| format!("{error:#}"));
+            if let Some(why) = problem.as_ref().filter(|_| problem != last_problem) {
+                tracing::warn!(target: "stoa::machine::certificates", why, "the new certificates cannot be used; keeping the current ones");
+            }
+            // One failure is no fault, because the files may be in the middle of their replacement.
+            if let Some(node) = node.upgrade() {
+                node.note_certificate_problem(last_problem.as_ref().and(problem.as_deref()));
+            }
+            last_problem = problem;
         }
     }
 
-    /// Switches to the files' credentials if they have changed and are valid. Returns whether it did.
-    fn reload(&mut self, contents: std::io::Result<Vec<Vec<u8>>>, transport: &QuicTransport) -> bool {
-        // A missing file is probably being replaced.
-        let Ok(contents) = contents else { return false };
+    /// Switches to the files' credentials if they have changed. Returns whether it did.
+    ///
+    /// # Errors
+    /// If they are not valid. The next call tries them again, because a certificate may not be valid yet.
+    fn reload(&mut self, contents: Vec<Vec<u8>>, transport: &QuicTransport) -> anyhow::Result<bool> {
         if contents == self.contents {
-            return false;
+            return Ok(false);
         }
-        match self.files.credentials(self.node) {
-            Ok(credentials) => {
-                let credentials = credentials.with_revocation_list(self.revoked.clone());
-                transport.renew(credentials.clone());
-                self.credentials.send_replace(credentials);
-                self.contents = contents;
-                tracing::info!(target: "stoa::machine::certificates", cert = %self.files.cert.display(), "the certificates were renewed");
-                true
-            }
-            // Rejected files are retried at each reload, because a certificate may not be valid yet.
-            Err(error) if self.rejected != contents => {
-                self.rejected = contents;
-                let why = format!("{error:#}");
-                tracing::warn!(target: "stoa::machine::certificates", why, "the new certificates cannot be used; keeping the current ones");
-                false
-            }
-            Err(_) => false,
-        }
+        let credentials = self.files.credentials(self.node)?.with_revocation_list(self.revoked.clone());
+        transport.renew(credentials.clone());
+        self.credentials.send_replace(credentials);
+        self.contents = contents;
+        tracing::info!(target: "stoa::machine::certificates", cert = %self.files.cert.display(), "the certificates were renewed");
+        Ok(true)
     }
 }
 
@@ -203,19 +204,17 @@ mod tests {
         config.listen = "127.0.0.1:0".parse().unwrap();
         let mut certificates = Certificates::of(&config).unwrap();
         let transport = QuicTransport::bind(config.listen, certificates.credentials(), QuicOptions::default()).unwrap();
-        assert!(!certificates.reload(certificates.files.contents(), &transport), "nothing has changed");
+        let mut reload = || certificates.reload(certificates.files.contents()?, &transport);
+        assert!(!reload().unwrap(), "nothing has changed");
         let certs = dir.path().join("certs");
         let cert = certs.join("node-1.pem");
         let valid = std::fs::read(&cert).unwrap();
         std::fs::write(&cert, &valid[..100]).unwrap();
-        assert!(!certificates.reload(certificates.files.contents(), &transport), "half a file is not used");
+        assert!(reload().is_err(), "half a file is not used");
         std::fs::remove_file(&cert).unwrap();
-        assert!(
-            !certificates.reload(certificates.files.contents(), &transport),
-            "a file that is being replaced is waited for"
-        );
+        assert!(reload().unwrap_err().to_string().contains("node-1.pem"));
         ensure_local(&certs, Some(1), &[], RealClock.wall()).unwrap();
-        assert!(certificates.reload(certificates.files.contents(), &transport));
-        assert!(!certificates.reload(certificates.files.contents(), &transport));
+        assert!(reload().unwrap());
+        assert!(!reload().unwrap());
     }
 }

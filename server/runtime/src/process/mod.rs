@@ -34,9 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use stoa_env::{
-    Bounds, BoxedTransport, Clock, OsEntropy, QuicOptions, QuicTransport, RealDisk, RealTransport, TaskGroup,
-};
+use stoa_env::{Bounds, BoxedTransport, Clock, OsEntropy, QuicOptions, QuicTransport, RealDisk, RealTransport};
 use stoa_node::audit::AuditOptions;
 use stoa_node::{Fit, Node, NodeOptions, RepartitionOptions, World};
 use stoa_protocol::versions::SUPPORTED_VERSIONS;
@@ -44,6 +42,7 @@ use stoa_raft::wal::WalOptions;
 
 use crate::config::{AddedConfig, Config};
 use crate::http::HttpServer;
+use crate::loops::Loops;
 use certificates::Certificates;
 pub use data_dir::{DataDir, DataDirError};
 pub use heap::{Heap, begin_in_small_pages};
@@ -77,7 +76,7 @@ pub struct RealNode {
     pub(crate) node: Arc<Node<RealDisk>>,
     transport: QuicTransport,
     http_server: Option<HttpServer>,
-    _tasks: TaskGroup,
+    loops: Loops,
     // This field is last, so that the lock is released after everything that uses the directory has been dropped.
     _data_dir: DataDir,
 }
@@ -101,10 +100,11 @@ impl RealNode {
         // The read threads and the HTTP threads.
         stoa_node::reserve_readers(2 * tokio::runtime::Handle::current().metrics().num_workers());
         let certificates = Certificates::of(config)?;
+        let loops = Loops::default();
         let http_server = config
             .http
             .as_ref()
-            .map(|http| HttpServer::open(config, http, added.connections.http_max, certificates.watch()))
+            .map(|http| HttpServer::open(config, http, added.connections.http_max, certificates.watch(), &loops))
             .transpose()?;
         let bounds = Bounds::default();
         let buffered_bytes_max = memory::transport_bytes_max(config.memory.max_mib);
@@ -135,10 +135,9 @@ impl RealNode {
         node.set_scaling(scaling);
         node.start_placement(config.placement_options());
         data_dir.write_pid();
-        let tasks = TaskGroup::new();
         if let Some(mut oidc) = config.oidc.clone() {
             oidc.extra_audiences.extend(config.http.as_ref().and_then(|http| http.login.as_ref()?.client_id.clone()));
-            tasks.spawn("refresh issuer keys", issuer::watch(&node, oidc, &config.data_dir));
+            loops.spawn("refresh issuer keys", issuer::watch(&node, oidc, &config.data_dir));
         }
         if let Some(spans) = spans {
             node.spans.get_or_init(|| spans);
@@ -150,25 +149,25 @@ impl RealNode {
             config: added.external_record.clone(),
             credentials: certificates.watch(),
         };
-        tasks.spawn("keep the external record", external_record::watch(recording));
+        loops.spawn("keep the external record", external_record::watch(recording));
         transport.serve_with(node.clone(), config.client_certificates);
-        http_server.iter().try_for_each(|http_server| http_server.serve(node.clone(), transport.clone()))?;
-        tasks.spawn("watch missing rows", coverage::watch(Arc::downgrade(&node), config.data_dir.clone()));
-        tasks.spawn("watch the data directory", data_loss::watch(Arc::downgrade(&node), disk));
-        tasks.spawn("sample load", load::watch(Arc::downgrade(&node), config.data_dir.clone(), config.threads));
-        tasks.spawn("rotate metric intervals", telemetry::rotate_intervals(Arc::downgrade(&node)));
-        tasks.spawn("finish erasures", erasures::watch(Arc::downgrade(&node), certificates.watch()));
-        tasks.spawn("federation", federation::watch(Arc::downgrade(&node), transport.clone(), certificates.watch()));
-        tasks.spawn("monitor drift", drift::watch(Arc::downgrade(&node), certificates.watch()));
-        tasks.spawn("detect blocked UDP", udp::watch(Arc::downgrade(&node), config.cluster, certificates.watch()));
-        tasks.spawn("renew certificates", certificates.renew(transport.clone()));
-        tasks.spawn("watch memory", memory::watch(Arc::downgrade(&node), config.memory.max_mib));
-        tasks.spawn("resolve member names", dns::watch(Arc::downgrade(&node), config.clone()));
+        http_server.iter().try_for_each(|http_server| http_server.serve(node.clone(), transport.clone(), &loops))?;
+        loops.spawn("watch missing rows", coverage::watch(Arc::downgrade(&node), config.data_dir.clone()));
+        loops.spawn("watch the data directory", data_loss::watch(Arc::downgrade(&node), disk));
+        loops.spawn("sample load", load::watch(Arc::downgrade(&node), config.data_dir.clone(), config.threads));
+        loops.spawn("rotate metric intervals", telemetry::rotate_intervals(Arc::downgrade(&node)));
+        loops.spawn("finish erasures", erasures::watch(Arc::downgrade(&node), certificates.watch()));
+        loops.spawn("federation", federation::watch(Arc::downgrade(&node), transport.clone(), certificates.watch()));
+        loops.spawn("monitor drift", drift::watch(Arc::downgrade(&node), certificates.watch()));
+        loops.spawn("detect blocked UDP", udp::watch(Arc::downgrade(&node), config.cluster, certificates.watch()));
+        loops.spawn("renew certificates", certificates.renew(Arc::downgrade(&node), transport.clone()));
+        loops.spawn("watch memory", memory::watch(Arc::downgrade(&node), config.memory.max_mib));
+        loops.spawn("resolve member names", dns::watch(Arc::downgrade(&node), config.clone()));
         if config.advertise.socket().is_none() {
             node.set_resolved_addr(node.info().addr);
-            tasks.spawn("resolve the advertised name", dns::watch_own(Arc::downgrade(&node), config.clone()));
+            loops.spawn("resolve the advertised name", dns::watch_own(Arc::downgrade(&node), config.clone()));
         }
-        Ok(Self { node, transport, http_server, _tasks: tasks, _data_dir: data_dir })
+        Ok(Self { node, transport, http_server, loops, _data_dir: data_dir })
     }
 
     /// Applies the settings that [`Config`] does not have. Call it right after the start.
@@ -186,7 +185,11 @@ impl RealNode {
 
     /// Waits for a fatal error and returns its description.
     pub async fn wait_fatal(&self) -> String {
-        self.node.wait_fatal().await
+        tokio::select! {
+            biased;
+            why = self.node.wait_fatal() => why,
+            why = self.loops.wait_for_panic() => why,
+        }
     }
 
     /// Prepares for shutdown: drains the HTTP server, transfers leadership where another node can take it soon, and

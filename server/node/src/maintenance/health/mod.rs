@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use stoa_env::BootTime;
 use stoa_protocol::NodeId;
-use stoa_protocol::health::{ClusterHealth, ClusterSummary, Load};
+use stoa_protocol::health::{ClusterHealth, ClusterSummary, Fault, Load};
 use stoa_protocol::settings::SharedSettings;
 
 use self::hydration::Progress;
@@ -48,6 +48,7 @@ pub(crate) struct Health {
     unreported: Mutex<Vec<(NodeId, BootTime)>>,
     /// Peers that answer on TCP but not on UDP.
     tcp_only: Mutex<BTreeMap<NodeId, SocketAddr>>,
+    certificate_fault: Mutex<Option<Fault>>,
     stopping: AtomicBool,
     /// The metadata leader's latest summary, and when it arrived.
     summary: Mutex<Option<(ClusterSummary, BootTime)>>,
@@ -75,6 +76,7 @@ impl Health {
             settings: OnceLock::new(),
             unreported: Mutex::default(),
             tcp_only: Mutex::default(),
+            certificate_fault: Mutex::default(),
             stopping: AtomicBool::default(),
             summary: Mutex::default(),
             assessed: tokio::sync::Mutex::default(),

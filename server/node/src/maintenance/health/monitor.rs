@@ -96,15 +96,20 @@ pub(crate) async fn run(health: Arc<Health>) {
         let reaches_all = findings.unreachable.is_empty();
         *lock(&health.findings) = findings;
         let mut faults = health.faults();
-        // A node with a wrong clock or a blocked link still serves, so it can stand in for a peer.
-        let healthy = faults.iter().all(|fault| fault.is_clock_skew() || fault.cause == Cause::Network);
+        // A node with only these faults still serves, so it can stand in for a peer.
+        let healthy = faults
+            .iter()
+            .all(|fault| matches!(fault.cause, Cause::ClockSkew | Cause::Network | Cause::CertificatesUnusable));
         lock(&health.findings).healthy = healthy;
 
         faults.retain(|fault| {
-            fault.is_clock_skew() || matches!(fault.cause, Cause::Removed | Cause::Lagging | Cause::MetadataStale)
+            matches!(
+                fault.cause,
+                Cause::Removed | Cause::LogFull | Cause::Lagging | Cause::MetadataStale | Cause::ClockSkew
+            )
         });
         for fault in faults.iter().filter(|fault| !logged.contains(&fault.cause)) {
-            tracing::warn!(cause = fault.name(), "this node is unhealthy: {fault}");
+            tracing::warn!(cause = fault.cause.name(), "this node is unhealthy: {fault}");
         }
         logged = faults.iter().map(|fault| fault.cause).collect();
 

@@ -28,6 +28,12 @@ impl Health {
         let disk =
             self.table.disk_fault().or_else(|| no_space.then(|| Fault::new(Cause::DiskFull, "the disk is full")));
         let mut faults: Vec<Fault> = disk.into_iter().chain(self.data_faults(&state)).collect();
+        let log = self.ctx.env.wal.stats();
+        if log.is_at_size_limit {
+            let (used, limit) = (log.live_bytes >> 20, self.ctx.options.wal.max_live_bytes >> 20);
+            let detail = format!("it rejects writes, because its log has {used} MiB and `log.live_mib_max` is {limit}");
+            faults.push(Fault::new(Cause::LogFull, detail));
+        }
         if self.stopping.load(Ordering::Relaxed) {
             faults.push(Fault::new(Cause::ShuttingDown, "it is shutting down"));
         }
@@ -44,6 +50,7 @@ impl Health {
         faults.extend(self.metadata_fault().or_else(|| self.metadata.comparison_fault()));
         faults.extend(self.metadata.clock.clock_fault());
         faults.extend(self.udp_fault());
+        faults.extend(lock(&self.certificate_fault).clone());
         faults.sort_by_key(|fault| fault.cause);
         faults
     }
@@ -116,6 +123,13 @@ impl Health {
     /// Records recent traffic, CPU use and free disk space. The memory fields are ignored.
     pub(crate) fn note_load(&self, load: Load) {
         *lock(&self.load) = load;
+    }
+
+    /// Records why the certificate files cannot be used, or that they can.
+    pub(crate) fn note_certificate_problem(&self, problem: Option<&str>) {
+        let detail =
+            problem.map(|why| format!("it keeps its earlier certificates, because the files are unusable: {why}"));
+        *lock(&self.certificate_fault) = detail.map(|detail| Fault::new(Cause::CertificatesUnusable, detail));
     }
 
     pub(crate) fn load(&self) -> Load {

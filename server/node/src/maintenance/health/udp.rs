@@ -33,7 +33,7 @@ impl Health {
     pub(crate) fn note_tcp_only(&self, peers: BTreeMap<NodeId, SocketAddr>) {
         let before = std::mem::replace(&mut *lock(&self.tcp_only), peers);
         if let Some(fault) = self.udp_fault().filter(|_| before.is_empty()) {
-            tracing::warn!(cause = fault.name(), "this node is unhealthy: {fault}");
+            tracing::warn!(cause = fault.cause.name(), "this node is unhealthy: {fault}");
         }
     }
 

@@ -6,7 +6,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Counter, Gauge, GaugeVec, IntCounterVec, Opts, Registry};
 use stoa_env::background::Usage;
 use stoa_protocol::external_record::RecordState;
-use stoa_protocol::health::{Cause, ClusterSummary, Fault};
+use stoa_protocol::health::{Cause, ClusterSummary};
 
 use super::Telemetry;
 
@@ -45,8 +45,8 @@ impl Telemetry {
         gauges.one("stoa_log_queued_bytes", "Bytes queued for writing to the write-ahead log disk.", log.queue_bytes);
         gauges.one(
             "stoa_log_full",
-            "1 while writes are rejected because the write-ahead log disk is full, otherwise 0.",
-            log.full.into(),
+            "1 while writes are rejected because the write-ahead log or its disk is full, otherwise 0.",
+            (log.full || log.is_at_size_limit).into(),
         );
         gauges.by(
             "queue",
@@ -76,7 +76,12 @@ impl Telemetry {
             .const_label("zone", &self.ctx.info.zone);
         register(&gauges.0, Gauge::with_opts(info.const_label("version", &status.build))).set(1.0);
         let all = || status.replicas.iter();
-        let led_by = |leader| all().filter(|replica| replica.leader == leader).count() as u64;
+        // A replica that has failed knows no leader, but the others of its partition may have one.
+        let metadata_replica = self.table.metadata_replica();
+        let replicas = hosted.iter().map(|hosted| &hosted.replica).chain(&metadata_replica);
+        let leaders =
+            Vec::from_iter(replicas.filter(|replica| !replica.is_halted()).map(|replica| replica.status().leader));
+        let led_by = |node| leaders.iter().filter(|leader| **leader == node).count() as u64;
         gauges.one("stoa_replicas", "Number of replicas on this node.", all().len() as u64);
         gauges.one(
             "stoa_replicas_troubled",
@@ -90,7 +95,7 @@ impl Telemetry {
         );
         gauges.one(
             "stoa_replicas_leaderless",
-            "Number of replicas on this node that have no known leader.",
+            "Number of running replicas on this node that have no known leader.",
             led_by(None),
         );
         gauges.one(
@@ -111,10 +116,11 @@ impl Telemetry {
             "Largest number of committed log entries that a replica on this node has not yet applied.",
             unapplied,
         );
-        let leaderless = hosted.iter().map(|of| of.leaderless_for(self.ctx.now())).max().unwrap_or_default();
+        let running = hosted.iter().filter(|hosted| !hosted.replica.is_halted());
+        let leaderless = running.map(|hosted| hosted.leaderless_for(self.ctx.now())).max().unwrap_or_default();
         gauges.one(
             "stoa_leader_silence_seconds",
-            "Longest time since a replica on this node last heard from its leader.",
+            "Longest time since a running replica on this node last heard from its leader.",
             leaderless.as_secs(),
         );
     }
@@ -124,8 +130,7 @@ impl Telemetry {
         gauges.one("stoa_node_healthy", "1 if this node has no faults, otherwise 0.", faults.is_empty().into());
         // The other causes can only be detected by comparing several nodes.
         let local = Cause::ALL.iter().filter(|cause| !matches!(cause, Cause::Unreachable | Cause::Other));
-        let names = local.map(|cause| cause.name()).chain([Fault::CLOCK_SKEW]);
-        let present = names.map(|name| (name, faults.iter().any(|fault| fault.name() == name).into()));
+        let present = local.map(|cause| (cause.name(), faults.iter().any(|fault| fault.cause == *cause).into()));
         gauges.by("cause", "stoa_node_fault", "1 while this node is unhealthy for this cause, otherwise 0.", present);
         let help = "How far this node's clock is ahead of cluster time. Negative if it is behind.";
         register(&gauges.0, prometheus::Gauge::new("stoa_clock_skew_seconds", help))

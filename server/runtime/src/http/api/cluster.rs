@@ -233,14 +233,9 @@ fn finding(of: &Node, fault: Option<&Fault>) -> Option<Finding> {
     let (what, advice) = match (of.health, fault) {
         (Health::Down, _) => (
             format!("Node {node} in zone {zone} is not responding."),
-            format!(
-                "Restart it, and do not restart nodes in other zones until it is back. If it is gone for good, run \
-                 `stoa node drain {node}` to rebuild its replicas on another node in its zone."
-            ),
-        ),
-        (_, Some(fault)) if fault.is_clock_skew() => (
-            format!("Node {node} in zone {zone}: {fault}."),
-            "Check its time service. Do not restart all nodes while their clocks are wrong.".into(),
+            "Restart it, and do not restart nodes in other zones until it is back. If it is gone for good, start a node \
+             with the same ID and zone and an empty data directory, where its replicas are rebuilt."
+                .to_owned(),
         ),
         (_, Some(fault)) => (format!("Node {node} in zone {zone}: {fault}."), remedy(fault.cause).into()),
         _ if full >= MEMORY_HIGH => (
@@ -258,7 +253,12 @@ fn finding(of: &Node, fault: Option<&Fault>) -> Option<Finding> {
 fn remedy(cause: Cause) -> &'static str {
     match cause {
         Cause::DiskFull => "Free space on its data volume, or enlarge the volume.",
-        Cause::DiskStalled => "Check its data volume. If the disk is failing, drain the node with `stoa node drain`.",
+        Cause::DiskStalled => {
+            "Check its data volume. If the disk is failing, start the node on an empty one, where its replicas are rebuilt."
+        }
+        Cause::LogFull => "Fix any other fault of its partitions. If there is none, raise `log.live_mib_max`.",
+        Cause::ClockSkew => "Check its time service. Do not restart all nodes while their clocks are wrong.",
+        Cause::CertificatesUnusable => "Correct or replace its certificate files. Do not restart it before that.",
         Cause::MemoryFull => "Check usage with `stoa status --memory`. Delete rows, or give the node more memory.",
         Cause::DataMissing => {
             "Check that the right volume is mounted and writable, and restart the node if it lost the volume while \
