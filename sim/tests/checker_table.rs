@@ -125,6 +125,11 @@ pub(crate) const CHECKERS: &[Checker] = &[
         invariant: "A linearizable read sees everything acknowledged or read linearizably before it started.",
     },
     Checker {
+        module: "checkers/log_cleaning",
+        name: "every log can be cleaned",
+        invariant: "At the end, every node can delete all its old segments, and takes no torn tail for damage.",
+    },
+    Checker {
         module: "checkers/log_matching",
         name: "logs match",
         invariant: "Entries with the same index and term have the same content and predecessor.",

@@ -7,7 +7,7 @@ use stoa_raft::RaftTiming;
 
 use super::environments::{altering_network, lying_disks, replaying_network, wrong_wall_clock};
 use super::{InjectedBug, Switch, Trigger};
-use crate::checkers::{can_stop, node_removal, placement_convergence};
+use crate::checkers::{can_stop, log_cleaning, node_removal, placement_convergence};
 use crate::federation::{self, model};
 use crate::plan::FaultKind::{
     self, Bridge, CrashProcess, CutPair, CutZone, FailedSync, Hold, LongCut, LongFullDisk, Loss, LostDisk, LostNode,
@@ -96,6 +96,9 @@ pub const BUGS: &[InjectedBug] = &[
     bug!(TruncateMiddle, "raft/src/wal/recovery.rs", LINEARIZABLE,
         "Corruption inside the log is truncated like a torn tail.",
         scenario scenarios::rot_in_the_middle),
+    bug!(CleanTornTail, "raft/src/wal/writer/clean.rs", log_cleaning::CHECKER,
+        "Log cleaning takes a torn tail for damage.",
+        needs "power losses of all machines", |plan| short(plan, &[PowerLossOfAll])),
     bug!(BelieveRottenLog, "raft/src/wal/replay.rs", LOG_CORRUPTION,
         "A replica continues with the remainder of a corrupt log.",
         needs "log corruption", |plan| short(plan, &[RotInLog])),

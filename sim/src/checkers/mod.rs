@@ -21,6 +21,7 @@ pub mod election_safety;
 pub mod invented_value;
 pub mod leader_completeness;
 pub mod linearizable;
+pub mod log_cleaning;
 pub mod log_matching;
 pub mod lost_row;
 pub mod metadata_agreement;

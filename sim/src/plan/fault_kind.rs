@@ -191,6 +191,11 @@ impl FaultKind {
         )
     }
 
+    /// Whether it changes durable bytes of a log.
+    pub fn corrupts_log(self) -> bool {
+        matches!(self, Self::RotInLog | Self::RotInVote | Self::LostWrite | Self::MisdirectedWrite)
+    }
+
     /// Whether it moves wall clocks by more than a leader tolerates for event times in the future.
     pub fn jumps_wall_clocks(self) -> bool {
         matches!(self, Self::WallJump | Self::WallStrobe)

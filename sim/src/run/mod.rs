@@ -6,7 +6,9 @@
 //! 4. Heal everything. The cluster must recover within [`liveness::LIVENESS_LIMIT`], and every key must have its last
 //!    acknowledged state before anything new is written.
 //! 5. Let the workloads finish. Then audit every key again, from every zone.
+//! 6. Have every node clean its whole log.
 
+mod cleaning;
 pub mod liveness;
 
 use std::collections::BTreeMap;
@@ -284,7 +286,8 @@ async fn phases(world: &mut World, shared: &Shared, outcome: &mut Outcome) -> Re
         keys.extend(loader.keys());
     }
     await_equal_replicas(world).await?;
-    audit(world, shared, &clients, &keys).await
+    audit(world, shared, &clients, &keys).await?;
+    cleaning::clean_all_logs(world).await
 }
 
 async fn start_change_consumer(
