@@ -216,7 +216,7 @@ impl Run<'_> {
         version: i64,
     ) -> anyhow::Result<Finished> {
         write_parquet(&self.dir.join("rows.parquet"), &ids.collect::<Vec<_>>(), version)?;
-        let (group, at) = (format!("{PROJECT}/{name}@1"), format!("--at={version}"));
+        let (group, at) = (format!("{PROJECT}/{name}@1"), format!("--at={}", stoa_protocol::text::timestamp(version)));
         let load = self.stoa(fixture, &["load", &group, "rows.parquet", &at]).await?;
         wait_until(fixture, Lag::Zero, WAIT_LIMIT).await.context("after the load")?;
         wait_for_idle(&fixture.processes()?).await?;

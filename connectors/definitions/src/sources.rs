@@ -35,7 +35,10 @@ const CONNECTION: [&str; 10] =
 const PATH: &str = "a field path, such as price.amount or $key";
 const START: &str = "earliest, latest or a time such as 2027-03-01T12:00:00Z";
 
-/// Parses `earliest`, `latest`, a time, or a date, which stands for its start in UTC.
+/// The microseconds of the years 1973 to 5138. Any other number except 0 is more likely to be in another unit.
+const PLAUSIBLE_US: std::ops::Range<i64> = 10_i64.pow(14)..10_i64.pow(17);
+
+/// Parses `earliest`, `latest`, a time, a date, which stands for its start in UTC, or microseconds since 1970.
 ///
 /// # Errors
 /// If the text is none of these.
@@ -44,6 +47,9 @@ pub fn parse_start(text: &str) -> Result<StartPosition, DecodeError> {
     match (text, time(text).or_else(|_| time(&format!("{text}T00:00:00Z")))) {
         ("earliest", _) => Ok(StartPosition::Earliest),
         ("latest", _) => Ok(StartPosition::Latest),
+        _ if text.parse().is_ok_and(|number| number != 0 && !PLAUSIBLE_US.contains(&number)) => {
+            Err(DecodeError::invalid("the position", format!("{text:?}"), START))
+        }
         // Kafka gives negative timestamps other meanings.
         (_, Ok(Value::Timestamp(us @ 0..))) => Ok(StartPosition::Time(us)),
         _ => Err(DecodeError::invalid("the position", format!("{text:?}"), START)),

@@ -10,6 +10,7 @@ pub(crate) mod python;
 pub(crate) mod table;
 pub(crate) mod takeover;
 pub(crate) mod terminal;
+pub(crate) mod time;
 pub(crate) mod values;
 
 use futures_util::future::LocalBoxFuture;

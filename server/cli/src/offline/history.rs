@@ -128,9 +128,9 @@ pub struct BackfillCommand {
     /// Ignore columns that are not in the feature group even if the file lacks some features.
     #[arg(long)]
     ignore_unknown: bool,
-    /// Event time for a feature group with `event_time: none`, in microseconds since 1970. It does not fill in empty
+    /// Event time for a feature group with `event_time: none`, such as 2027-03-01T02:00:00Z. It does not fill in empty
     /// times. Required for such a feature group.
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", value_parser = crate::common::time::parse_event_time)]
     at: Option<i64>,
     /// Print the report as JSON.
     #[arg(long)]

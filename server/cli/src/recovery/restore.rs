@@ -19,9 +19,9 @@ use self::confirm::Answers;
 use crate::cluster::init::{Reached, reach};
 use crate::common::format::{duration, time};
 use crate::common::terminal::{is_interactive, print_line, print_text};
+use crate::common::time::parse_time;
 use crate::recovery::backup::explain;
 use crate::recovery::backup::options::{Access, select_project, take_project};
-use crate::recovery::rollback::target::parse_time;
 
 const MORE: &str = "Examples:
   stoa restore /mnt/backups/stoa

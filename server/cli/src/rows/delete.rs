@@ -6,11 +6,10 @@ use anyhow::Context;
 use clap::Args;
 use stoa_client::{Group, Rows, WriteRow, WriterOptions};
 use stoa_env::{Entropy, OsEntropy, QuicTransport};
-use stoa_protocol::escape;
 use stoa_protocol::key_status::{Deletion, KeyStatus};
 use stoa_protocol::text::timestamp;
-use stoa_protocol::{KeyType, KeyValue};
-use stoa_runtime::cli::keys::{KEYS_HELP, parse_key, parse_keys};
+use stoa_protocol::{KeyValue, escape};
+use stoa_runtime::cli::keys::{KEYS_HELP, parse_keys};
 
 use crate::common::options::Options;
 use crate::common::terminal::{print_line, print_text};
@@ -33,8 +32,8 @@ pub struct DeleteCommand {
     #[arg(required = true, value_name = "NAME=VALUE,VALUE…", help = KEYS_HELP)]
     keys: Vec<String>,
     /// Event time of the delete. Rows with a newer event time are kept. Default: now.
-    #[arg(long, value_name = "TIME")]
-    at: Option<String>,
+    #[arg(long, value_name = "TIME", value_parser = crate::common::time::parse_event_time)]
+    at: Option<i64>,
     #[command(flatten)]
     options: Options,
 }
@@ -59,13 +58,6 @@ struct Row {
 impl DeleteCommand {
     /// Exits with status 1 if a row is newer than the delete.
     pub async fn run(self) -> anyhow::Result<u8> {
-        let at_us = match &self.at {
-            None => None,
-            Some(text) => match parse_key(KeyType::Timestamp, text).context("--at")? {
-                KeyValue::Timestamp(us) => Some(us),
-                other => unreachable!("a Timestamp was parsed as {other:?}"),
-            },
-        };
         let client = crate::common::locate::client_for(&self.options.connect, &self.group).await?;
         let group = client.group(&self.group).await?;
         anyhow::ensure!(
@@ -75,7 +67,7 @@ impl DeleteCommand {
         );
         let columns = &group.definition().entity.keys;
         let rows = parse_keys(&format!("group {}", self.group), columns, &self.keys)?;
-        let event_time = match at_us {
+        let event_time = match self.at {
             Some(us) => us,
             None => group.delete_time_us().await,
         };

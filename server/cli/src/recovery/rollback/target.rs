@@ -4,10 +4,10 @@ use anyhow::{Context, bail, ensure};
 use stoa_load::details;
 use stoa_protocol::generation::{Cause, Generations, Switch};
 use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
-use stoa_protocol::source::StartPosition;
 use stoa_protocol::text::timestamp;
 
 use crate::common::format::time;
+use crate::common::time::parse_time;
 
 const EXPECTED: &str =
     "expected `previous`, a time such as 2027-03-01T02:00:00Z or \"2027-03-01 02:00\", or \"2h ago\"";
@@ -172,25 +172,4 @@ fn parse_age(text: &str) -> Option<i64> {
         _ => return None,
     };
     number.parse::<i64>().ok()?.checked_mul(seconds * 1_000_000)
-}
-
-/// RFC 3339, where the time of day, the seconds, the offset and its minutes are optional.
-pub(crate) fn parse_time(text: &str) -> Option<i64> {
-    let (date, rest) = text.strip_suffix("UTC").unwrap_or(text).split_at_checked(10)?;
-    let rest = rest.trim_start_matches(['T', ' ']);
-    let (clock, offset) = rest.split_at(rest.find(['Z', '+', '-']).unwrap_or(rest.len()));
-    let clock = clock.trim();
-    let zeros = match clock.len() {
-        0 => "00:00:00",
-        5 => ":00",
-        _ => "",
-    };
-    let offset = match offset.split_at_checked(3) {
-        Some((hours, minutes)) => format!("{hours}:{:0>2}", minutes.trim_start_matches(':')),
-        None => offset.to_owned(),
-    };
-    match stoa_definitions::parse_start(&format!("{date}T{clock}{zeros}{offset}")) {
-        Ok(StartPosition::Time(us)) => Some(us),
-        _ => None,
-    }
 }
