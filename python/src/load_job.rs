@@ -1,6 +1,7 @@
 //! The driver and the parts of a load that several processes write. `stoa/_load_job.py` is their interface.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use pyo3::prelude::*;
 use stoa_env::RealTransport;
@@ -50,16 +51,19 @@ pub struct LoadJob {
 #[pymethods]
 impl LoadJob {
     #[new]
+    #[pyo3(signature = (group, options, input, content, as_of_us, prepared_for_us = 0))]
     fn new(
         group: Py<Group>,
         options: &Bound<'_, PyAny>,
         input: String,
         content: u128,
         as_of_us: Option<i64>,
+        prepared_for_us: u64,
     ) -> PyResult<Self> {
         let (py, options, Group { group: opened, engine, .. }) = (options.py(), Options::of(options)?, group.get());
         let (request, mut of_job, mut job) = (options.request()?, options.job(), None);
         (of_job.input, of_job.as_of_us) = (Some(input), as_of_us);
+        of_job.prepared_for = Duration::from_micros(prepared_for_us);
         if !options.dry_run {
             let (running, ended) = oneshot::channel();
             engine.spawn(async { _ = ended.await });
@@ -69,11 +73,13 @@ impl LoadJob {
     }
 
     /// The encoded ticket, the load time, and whether an earlier run has written rows.
-    fn ticket(&self, py: Python<'_>) -> PyResult<(Vec<u8>, i64, bool)> {
+    fn ticket(&mut self, py: Python<'_>) -> PyResult<(Vec<u8>, i64, bool)> {
         let Group { group, engine, .. } = self.group.get();
-        let ticket = match &*self.job {
+        let ticket = match &mut *self.job {
             Some((job, _)) => engine.wait(py, job.ticket())?.map_err(of_load)?,
-            None => engine.wait(py, Ticket::for_checks(group, self.options.request()?.at_us))?.map_err(invalid)?,
+            None => engine
+                .wait(py, Ticket::for_checks(group, self.options.request()?.at_us))?
+                .map_err(|error| of_load(error.into()))?,
         };
         Ok((ticket.to_bytes(), ticket.load_time_us, ticket.is_resumed))
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -10,7 +11,7 @@ use stoa_protocol::about::FullName;
 use stoa_protocol::added_operations::{ListLoads, RecordLoad, SetTablePosition};
 use stoa_protocol::loads::{HEARTBEAT_US, Load, LoadOutcome, Loads, TablePosition};
 use stoa_protocol::search::{LineageAnswer, Link};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
 use crate::cluster::older_nodes::{or_empty, rejects_table_state};
@@ -28,6 +29,9 @@ struct Recorder<T: Transport> {
     client: Client<T>,
     started: BootTime,
     load: watch::Sender<Load>,
+    /// Held during a request, so that a heartbeat cannot overwrite a newer record.
+    sending: Mutex<()>,
+    is_recorded: AtomicBool,
 }
 
 impl<T: Transport> Client<T> {
@@ -36,7 +40,8 @@ impl<T: Transport> Client<T> {
     pub async fn begin_load(&self, mut load: Load) -> RunningLoad<T> {
         load.id = self.inner.shared.entropy.next_u64();
         let (client, started) = (self.clone(), self.inner.shared.now());
-        let recorder = Arc::new(Recorder { client, started, load: watch::Sender::new(load) });
+        let (load, sending) = (watch::Sender::new(load), Mutex::default());
+        let recorder = Arc::new(Recorder { client, started, load, sending, is_recorded: false.into() });
         _ = recorder.send(HEARTBEAT).await;
         let running = RunningLoad { recorder: recorder.clone(), heartbeat: TaskGroup::default() };
         running.heartbeat.spawn("load heartbeat", async move {
@@ -113,6 +118,19 @@ impl<T: Transport> RunningLoad<T> {
         self.recorder.load.send_modify(change);
     }
 
+    /// Sends the record without waiting for the next heartbeat.
+    ///
+    /// # Errors
+    /// As [`Self::end`].
+    pub async fn save(&self) -> Result<(), AdminError> {
+        self.recorder.send(OPEN_DEADLINE).await
+    }
+
+    /// Whether the last attempt to send the record has succeeded.
+    pub fn is_recorded(&self) -> bool {
+        self.recorder.is_recorded.load(Ordering::Relaxed)
+    }
+
     /// Records the outcome.
     ///
     /// # Errors
@@ -120,7 +138,7 @@ impl<T: Transport> RunningLoad<T> {
     pub async fn end(&self, outcome: LoadOutcome) -> Result<(), AdminError> {
         self.heartbeat.abort_all();
         self.update(|load| load.outcome = outcome);
-        self.recorder.send(OPEN_DEADLINE).await
+        self.save().await
     }
 }
 
@@ -132,9 +150,12 @@ impl<T: Transport> std::fmt::Debug for RunningLoad<T> {
 
 impl<T: Transport> Recorder<T> {
     async fn send(&self, deadline: Duration) -> Result<(), AdminError> {
+        let _sending = self.sending.lock().await;
         let mut load = self.load.borrow().clone();
         load.sanitize();
         let request = (load, self.client.inner.shared.now().since(self.started).as_micros() as u64);
-        or_empty(self.client.ask_added::<RecordLoad>("load record", &request, deadline).await.map(drop))
+        let sent = self.client.ask_added::<RecordLoad>("load record", &request, deadline).await.map(drop);
+        self.is_recorded.store(sent.is_ok(), Ordering::Relaxed);
+        or_empty(sent)
     }
 }

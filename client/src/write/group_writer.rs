@@ -85,6 +85,8 @@ pub struct GroupWriter<T: Transport> {
     has_event_id: bool,
     options: WriterOptions,
     sessions: Arc<SessionStates>,
+    /// Whether it continues after the batches that partitions have of its session.
+    resumes_session: bool,
     /// The writer of the feature group that has taken over the name.
     successor: Mutex<Option<Arc<Self>>>,
     /// The timeline in which it was created.
@@ -130,6 +132,7 @@ impl<T: Transport> Group<T> {
             features: places,
             options,
             sessions: Arc::new(SessionStates::new(self.client.bounds_registry())),
+            resumes_session: true,
             successor: Mutex::default(),
             timeline: self.client.inner.shared.timelines.current(),
         })
@@ -137,6 +140,13 @@ impl<T: Transport> Group<T> {
 }
 
 impl<T: Transport> GroupWriter<T> {
+    /// Numbers the batches of its session from 1, whatever partitions have of it. If several such writers send the same
+    /// batches, each batch is applied once, and a writer that falls behind fails with `SessionConflict`.
+    #[must_use]
+    pub fn without_resuming(self) -> Self {
+        Self { resumes_session: false, ..self }
+    }
+
     /// Writes rows. The results are per batch, in the order in which they became known; every row is in one of them. If
     /// a batch fails, the later ones of its partition are not sent.
     ///
@@ -288,6 +298,7 @@ impl<T: Transport> GroupWriter<T> {
         };
         let state = match &mut *locked {
             Some(state) => state,
+            unknown if !self.resumes_session => unknown.insert(SessionState::unused()),
             unknown => match self.group.client.session(partition, session, deadline).await {
                 Ok(answer) => unknown.insert(SessionState::new(answer.last)),
                 Err(error) => return (None, Err(error)),

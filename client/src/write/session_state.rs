@@ -40,6 +40,11 @@ impl SessionState {
         Self { last, unresolved: None, contested: true }
     }
 
+    /// Starts from the first number, and treats another writer's batch as an error.
+    pub fn unused() -> Self {
+        Self { last: 0, unresolved: None, contested: false }
+    }
+
     /// The number of the next batch.
     pub fn next(&self) -> u64 {
         self.last + 1

@@ -7,8 +7,9 @@ use stoa_env::Transport;
 use stoa_protocol::checks::{CheckResults, Checker};
 
 use super::details::{self, ROW_FILTER};
+use super::identity::Found;
 use super::job::{RECORD_LIMIT, refused};
-use super::{Job, LoadFailure, LoadReport, LoadSession, RowOutcomes};
+use super::{Job, LoadFailure, LoadReport, RowOutcomes};
 
 /// The checks of a feature group, for a load that may replace its rows.
 pub fn load_checker<T: Transport>(group: &Group<T>, replaces: bool) -> Arc<Checker> {
@@ -45,15 +46,15 @@ impl<T: Transport> Job<T> {
     }
 
     /// A load that applies once keeps its session instead, and cannot continue it under other checks.
-    pub(super) async fn check_row_filter(&self, session: LoadSession) -> Result<(), LoadFailure> {
-        if !session.is_known || self.once().is_none() || self.replacement.is_some() || !self.needs_rows() {
+    pub(super) async fn check_row_filter(&self, found: &Found) -> Result<(), LoadFailure> {
+        if !found.is_of_other_run || self.once().is_none() || self.replacement.is_some() || !self.needs_rows() {
             return Ok(());
         }
         let (group, own) = (self.group.definition(), self.record_id());
         let loads = stoa_env::timeout(RECORD_LIMIT, self.group.client().loads(&group.full_name())).await;
         let mut runs = loads.ok().and_then(Result::ok).unwrap_or_default().loads;
         runs.retain(|run| run.id != own && self.identities.contains(&run.identity));
-        let first = runs.iter().find(|run| run.started_us <= session.at_us()).or(runs.last());
+        let first = runs.iter().find(|run| run.started_us <= found.session.at_us()).or(runs.last());
         if first.is_none_or(|run| details::get(run, ROW_FILTER).unwrap_or(0) == self.row_filter) {
             return Ok(());
         }

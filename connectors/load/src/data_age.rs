@@ -37,11 +37,7 @@ pub(super) struct RowsHash(AtomicU64);
 
 impl DataAge {
     /// `None` if the rows have event times of their own, or the earlier records cannot be read.
-    pub async fn begin<T: Transport>(job: &Job<T>, inputs: &[OpenLoad<T>]) -> Option<Self> {
-        let group = job.group.definition();
-        if group.event_time.is_some() || group.has_aggregates() {
-            return None;
-        }
+    pub async fn of_inputs<T: Transport>(job: &Job<T>, inputs: &[OpenLoad<T>]) -> Option<Self> {
         let (mut source, mut version) = (Vec::new(), Vec::new());
         for input in inputs {
             match &input.table {
@@ -55,7 +51,20 @@ impl DataAge {
                 }
             }
         }
-        let (source, version, name) = (xxh3_64(&source), xxh3_64(&version), group.full_name());
+        Self::begin(job, &source, &version).await
+    }
+
+    /// Like [`Self::of_inputs`], for a load in parts. Its digest does not depend on the order of the rows.
+    pub async fn of_parts<T: Transport>(job: &Job<T>) -> Option<Self> {
+        Self::begin(job, &job.request.file.display().to_string().to_bytes(), &job.content.to_bytes()).await
+    }
+
+    async fn begin<T: Transport>(job: &Job<T>, source: &[u8], version: &[u8]) -> Option<Self> {
+        let group = job.group.definition();
+        if group.event_time.is_some() || group.has_aggregates() {
+            return None;
+        }
+        let (source, version, name) = (xxh3_64(source), xxh3_64(version), group.full_name());
         let found = stoa_env::timeout(RECORD_LIMIT, job.group.client().loads(&name)).await.ok()?.ok()?;
         let all = || found.loads.iter().filter_map(|load| details::get(load, LOADED_DATA));
         // Exports often have the date in their name, so a new source is compared with the last one.

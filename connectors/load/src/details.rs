@@ -4,6 +4,8 @@ use stoa_protocol::loads::Load;
 use stoa_protocol::tagged::{Tag, TaggedFields};
 use stoa_protocol::{LogIndex, PartitionId, Wire};
 
+use super::agreement::Claim;
+
 /// For a load into aggregates: where the logs ended before its first write.
 pub(super) const LOG_ENDS: Tag<LogEnds> = Tag::new(1);
 /// For a load into aggregates that has begun to write: the upper half of its latest session.
@@ -14,6 +16,12 @@ pub const EXACT_START: Tag<bool> = Tag::new(3);
 pub const ROLLBACK_TO: Tag<i64> = Tag::new(4);
 /// Set if the load failed before its first write.
 pub const WROTE_NOTHING: Tag<bool> = Tag::new(5);
+/// True until the load looks for its first session. It has written nothing by then.
+pub(super) const IS_PREPARING: Tag<bool> = Tag::new(6);
+/// Set for a frame of a few rows, which a replacement treats like a row write.
+pub(super) const IS_SMALL: Tag<bool> = Tag::new(7);
+/// The run's part in the agreement on the session of its latest input.
+pub(super) const SESSION_CLAIM: Tag<Claim> = Tag::new(8);
 /// For a load that skips invalid rows: the fingerprint of the checks that reject rows.
 pub(super) const ROW_FILTER: Tag<u64> = Tag::new(89);
 

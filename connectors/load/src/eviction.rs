@@ -8,6 +8,8 @@
 //! - It reports that it has evicted no session of the project that was used since then.
 //! - It still has a session that ended earlier, which it would have evicted first.
 
+use std::sync::atomic::Ordering;
+
 use futures_util::{StreamExt, stream};
 use stoa_client::{Client, FencedGeneration, Group, WriteError};
 use stoa_env::Transport;
@@ -16,10 +18,11 @@ use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
 use stoa_protocol::text::timestamp;
 use stoa_protocol::{LogIndex, PartitionId};
 
-use super::details::{self, LOG_ENDS, LogEnds, SESSION_PREFIX};
+use super::agreement::is_forbidden;
+use super::details::{self, IS_PREPARING, LOG_ENDS, LogEnds, SESSION_PREFIX};
 use super::identity::{CONCURRENT_QUERIES_MAX, Found};
-use super::job::{RECORD_LIMIT, refused};
-use super::repeat::generations_of;
+use super::job::{RECORD_LIMIT, failed, refused};
+use super::repeat::{counts_repeats, generations_of};
 use super::session_writer::BATCH_DEADLINE;
 use super::{Job, LoadFailure, ReadyBatch};
 
@@ -87,13 +90,22 @@ impl<T: Transport> Job<T> {
         earlier_inputs: &[u64],
     ) -> Result<EvictionCheck, LoadFailure> {
         let (target, session, name) = (self.target(), found.session, self.group.definition().full_name());
-        self.check_row_filter(session).await?;
+        self.check_row_filter(found).await?;
+        self.first_session_us.fetch_min(session.at_us(), Ordering::Relaxed);
         if !target.definition().has_aggregates() || !self.needs_rows() {
             return Ok(EvictionCheck::default());
         }
         let loads = target.client().loads(&name).await.unwrap_or_default().loads;
         let first = self.first_run(&loads).await?;
         self.record.update(|load| details::set(load, SESSION_PREFIX, &session.prefix()));
+        // Other runs conclude from a record without a session that its run has written nothing.
+        if earlier_inputs.is_empty()
+            && let Err(error) = self.record.save().await
+            && counts_repeats(target.definition())
+            && !is_forbidden(&error)
+        {
+            return Err(failed(target.definition())(error));
+        }
         if found.is_incomplete || (first.is_none() && !session.is_known) {
             return Ok(EvictionCheck { needs_ids: found.is_incomplete, ..EvictionCheck::default() });
         }
@@ -104,6 +116,9 @@ impl<T: Transport> Job<T> {
             log_ends: Vec::new(),
             remedy: "If events are missing, load all events with --replace".into(),
         };
+        // A concurrent run that was recorded later may have been the first to write.
+        let own = loads.iter().find(|load| load.id == self.record_id());
+        let first = first.map(|first| own.filter(|own| own.started_us < first.started_us).unwrap_or(first));
         // A session that is older than every record began in a run about which nothing is known.
         if let Some(first) = first.filter(|first| first.started_us - SKEW_US_MAX <= session.at_us()) {
             let intact = intact_partitions(target, first, found).await;
@@ -150,11 +165,12 @@ impl<T: Transport> Job<T> {
         }
         let generations = generations_of(self.group.client(), self.group.definition()).await?;
         Ok(runs.into_iter().rfind(|run| {
-            let failed_before_writing = run.outcome == LoadOutcome::Failed
-                && details::get(run, LOG_ENDS).is_some()
-                && details::get(run, SESSION_PREFIX).is_none();
+            // Earlier releases recorded the session only with their next heartbeat.
+            let is_up_to_date = run.outcome == LoadOutcome::Failed || details::get(run, IS_PREPARING).is_some();
+            let wrote_nothing =
+                is_up_to_date && details::get(run, LOG_ENDS).is_some() && details::get(run, SESSION_PREFIX).is_none();
             let keeps = |time_us| generations.as_ref().is_none_or(|of| of.keeps(run.generation, time_us));
-            !failed_before_writing && (keeps(run.started_us + 1) || keeps(run.updated_us + 1))
+            !wrote_nothing && (keeps(run.started_us + 1) || keeps(run.updated_us + 1))
         }))
     }
 }

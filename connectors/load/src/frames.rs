@@ -14,7 +14,7 @@ use stoa_env::Transport;
 use stoa_protocol::{FeatureGroup, PartitionId};
 
 use super::classifier::{ERASED, RowClassifier, has_erased};
-use super::run::{NO_SESSION, partitions_of};
+use super::run::{NO_SESSION, check_load_time, partitions_of};
 use super::sender::is_denial;
 use super::session_writer::{BATCH_DEADLINE, write_repartitioned};
 use super::{
@@ -77,8 +77,7 @@ pub async fn run_frame_job<T: Transport>(
     }
     let mut input = OpenLoad::of_frame(group, frame, request).await?;
     input.set_history_timeout(history_timeout.filter(|_| frame.rows() > FRAME_ROWS_DIRECT_MAX as u64));
-    // A few rows are live events rather than a backfill.
-    let options = JobOptions { rewrite: true, is_frame: true, force: options.force || is_small, ..options.clone() };
+    let options = JobOptions { rewrite: true, is_small, ..options.clone() };
     Box::pin(run_job(vec![input], &options, progress)).await.single()
 }
 
@@ -101,6 +100,7 @@ async fn write_directly<T: Transport>(
     request: &LoadRequest,
     progress: &dyn Progress,
 ) -> Result<LoadReport, LoadFailure> {
+    check_load_time(group.definition(), request.at_us)?;
     let now_us = group.client().cluster_time_us().await;
     let options = request.options(request.at_us.unwrap_or(now_us));
     let mut source = SourceFile::of_frame(frame.clone(), &request.file, group.definition(), options)?;

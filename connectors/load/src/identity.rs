@@ -56,6 +56,12 @@ impl LoadIdentity<'_> {
         self.hash_under((self.group.id, self.group.schema_version))
     }
 
+    /// A hash that is the same under every schema and partition layout of the generation.
+    pub(super) fn input_hash(&self) -> u64 {
+        let set = PartitionSet { incarnation: 0, partitions: Vec::new(), ..self.set.clone() };
+        LoadIdentity { set: &set, ..*self }.hash_under((self.group.id, 0))
+    }
+
     pub(super) fn hash_under(&self, schema: Schema) -> u64 {
         let mut bytes = Vec::new();
         // The batching version. Increase it whenever parsing or batch boundaries change.
@@ -112,13 +118,23 @@ impl LoadSession {
     /// The load time in microseconds since the Unix epoch: the start of its first run, or the time that the user gave.
     /// It is the event time of rows without one, and the reference for rejecting future events.
     pub fn at_us(&self) -> i64 {
-        self.id as u64 as i64
+        start_us_of(self.id)
     }
 
     /// The upper half, which all runs and parts of the load share.
     pub(super) fn prefix(&self) -> u64 {
-        (self.id >> 64) as u64
+        prefix_of(self.id)
     }
+}
+
+/// The upper half of a session ID.
+pub(super) fn prefix_of(session: u128) -> u64 {
+    (session >> 64) as u64
+}
+
+/// The lower half of a session ID.
+pub(super) fn start_us_of(session: u128) -> i64 {
+    session as u64 as i64
 }
 
 fn session_id(hash: u64, began_us: i64) -> u128 {
@@ -156,6 +172,8 @@ pub(super) struct Found {
     pub schema: Schema,
     /// Whether earlier runs may have written rows that the session does not cover.
     pub is_incomplete: bool,
+    /// Whether another run has begun the session. Partitions may not know it yet.
+    pub is_of_other_run: bool,
 }
 
 impl Found {
@@ -164,7 +182,7 @@ impl Found {
         let LoadSession { is_known, now_us, .. } = self.session;
         let began_us = if is_known && self.schema == schema { now_us.max(self.session.at_us() + 1) } else { now_us };
         let session = LoadSession { id: session_id(identity.hash_under(schema), began_us), is_known: false, now_us };
-        Self { session, set: identity.set.clone(), schema, ..self }
+        Self { session, set: identity.set.clone(), schema, is_of_other_run: false, ..self }
     }
 }
 
@@ -196,15 +214,16 @@ pub(super) async fn find_under<T: Transport>(
     // A leader that runs an earlier release returns no answer.
     let answers = || answers.iter().flatten();
     let now_us = answers().map(|answer| answer.time_us).max().unwrap_or(own_now_us);
-    let known = answers().filter_map(|answer| answer.session).max_by_key(|session| *session as u64 as i64);
+    let known = answers().filter_map(|answer| answer.session).max_by_key(|session| start_us_of(*session));
     let id = known.unwrap_or_else(|| session_id(hashes[0], identity.at_us.unwrap_or(now_us)));
-    let at = hashes.iter().position(|hash| *hash == (id >> 64) as u64).unwrap_or(0);
+    let at = hashes.iter().position(|hash| *hash == prefix_of(id)).unwrap_or(0);
     let set = layouts(identity.set, &history).nth(at / schemas.len()).expect("each hash is of a layout");
     Ok(Found {
         session: LoadSession { id, is_known: known.is_some(), now_us },
         set,
         schema: schemas[at % schemas.len()],
         is_incomplete: false,
+        is_of_other_run: known.is_some(),
     })
 }
 

@@ -45,7 +45,7 @@ pub async fn run_job<T: Transport>(
     progress: Arc<dyn Progress>,
 ) -> JobOutcome {
     let (mut options, mut written, mut at) = (options.clone(), Vec::new(), None);
-    options.is_frame |= options.input.is_some();
+    options.prepared_for = options.prepared_for.max(RealClock.boot().since(inputs[0].opened));
     options.input.get_or_insert(Vec::from_iter(inputs.iter().map(|of| of.request.file.to_string_lossy())).join(", "));
     options.changes = inputs[0].source().table().filter(|read| read.since.is_some());
     let content = xxh3_128(&Vec::from_iter(inputs.iter().flat_map(OpenLoad::content)));
@@ -100,8 +100,8 @@ async fn write_all<T: Transport>(
 ) -> Result<(), LoadFailure> {
     let quiet: Arc<dyn Progress> = Arc::new(WithoutBadRows(progress.clone()));
     // The remaining inputs of a resumed load would overlap the events of its first ones.
-    let checks_overlap =
-        job.needs_rows() && options.replace.is_none() && !options.force && !Box::pin(job.has_written_events()).await?;
+    let may_overlap = job.needs_rows() && options.replace.is_none() && !options.force && !options.is_small;
+    let mut checks_overlap = may_overlap && !Box::pin(job.has_written_events()).await?;
     let (mut stats, mut checks) = (InputStats::default(), Vec::new());
     let (replaces, enforces_checks) = (options.replace.is_some(), !job.was_completed());
     // A check that is newer than a completed load must not fail its retry.
@@ -133,8 +133,12 @@ async fn write_all<T: Transport>(
             Box::pin(input.check_table()).await?;
         }
         if checks_overlap && invalid.is_none() {
-            let note = Box::pin(super::overlap::check(input, quiet.clone())).await?;
-            input.report.notes.extend(note);
+            match Box::pin(super::overlap::check(input, quiet.clone())).await {
+                Ok(note) => input.report.notes.extend(note),
+                // The events are those of a concurrent run.
+                Err(_) if Box::pin(job.has_written_events()).await? => checks_overlap = false,
+                Err(failure) => return Err(failure),
+            }
         }
         checks.push(RealClock.boot().since(start));
     }
@@ -155,9 +159,7 @@ async fn write_all<T: Transport>(
         return Err(failure);
     }
     job.check_memory(&stats).await?;
-    if !options.is_frame {
-        job.data_age = Box::pin(DataAge::begin(job, inputs)).await;
-    }
+    job.data_age = Box::pin(DataAge::of_inputs(job, inputs)).await;
     let sessions = Vec::from_iter(inputs.iter().map(|input| input.session_prefix(job)));
     let mut earlier = Vec::new();
     for (at, input) in inputs.iter_mut().enumerate() {
@@ -188,7 +190,6 @@ async fn write_all<T: Transport>(
         }
         written.push((report, checks[at] + RealClock.boot().since(start)));
     }
-    job.data_age.iter().for_each(|age| age.end(job, written.iter().map(|(report, _)| report.rows_read).sum()));
     Ok(())
 }
 

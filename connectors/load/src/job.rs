@@ -1,5 +1,6 @@
 //! One load from its record to its outcome, whether its rows come from files, a frame or other processes.
 
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -12,13 +13,15 @@ use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
 use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, FeatureGroup, Wire};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::concurrent_loads::{ReplacementStart, check_not_replaced};
+use super::data_age::DataAge;
 use super::eviction::log_ends;
 use super::identity::{CONCURRENT_QUERIES_MAX, format_options};
 use super::later_loads::LaterLoads;
 use super::repeat::{Repeat, finished_run};
 use super::replacement::Replacement;
 use super::report::DIFFERS;
-use super::run::partitions_of;
+use super::run::{check_load_time, partitions_of};
 use super::{InputStats, LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, Replaced, details};
 
 /// How long a load waits for an optional field of its record. It must not depend on the metadata group.
@@ -38,10 +41,12 @@ pub struct JobOptions {
     pub force: bool,
     /// Describes the input in the load's record. The default is its path.
     pub input: Option<String>,
+    /// How long the command has run before the job. A replacement is refused if another load has written meanwhile.
+    pub prepared_for: Duration,
     /// Set if the input is the changes of a table.
     pub(super) changes: Option<TableRead>,
-    /// Whether an application computed the rows, which makes them new even if they equal earlier ones.
-    pub(super) is_frame: bool,
+    /// Whether the input is a frame of a few rows, which are live events rather than a backfill.
+    pub(super) is_small: bool,
 }
 
 /// What a load did beyond its [`LoadReport`].
@@ -75,7 +80,11 @@ pub struct Job<T: Transport> {
     changes: Option<TableRead>,
     pub(super) record: RunningLoad<T>,
     pub(super) replacement: Option<Replacement<T>>,
-    pub(super) data_age: Option<super::data_age::DataAge>,
+    pub(super) data_age: Option<DataAge>,
+    /// Whether its rows come from history.
+    pub(super) is_rollback: bool,
+    /// The earliest start of its sessions, or `i64::MAX` before it has one.
+    pub(super) first_session_us: AtomicI64,
     /// For a load that applies once, the result of [`finished_run`].
     finished: Option<(i64, bool)>,
 }
@@ -84,13 +93,14 @@ impl<T: Transport> Job<T> {
     /// Records the load and, for a replacement, stages a generation. `content` is a digest of the input.
     ///
     /// # Errors
-    /// If a replacement cannot start.
+    /// If a replacement cannot start, or the request has a time although the rows have their own.
     pub async fn begin(
         group: &Group<T>,
         request: &LoadRequest,
         content: u128,
         options: &JobOptions,
     ) -> Result<Self, LoadFailure> {
+        check_load_time(group.definition(), request.at_us)?;
         let checks = group.checker().checks();
         let marked = (!checks.all.is_empty()).then(|| group.clone().marked(WriteMark::Checked(checks.fingerprint())));
         let group = marked.as_ref().unwrap_or(group);
@@ -103,6 +113,10 @@ impl<T: Transport> Job<T> {
         let input = options.input.clone().unwrap_or_else(|| request.file.display().to_string());
         let mut load = Load::new(group.definition(), mode, &input);
         (load.name, load.identity) = (request.name.clone().unwrap_or_default(), identity);
+        details::set(&mut load, details::IS_PREPARING, &true);
+        if options.is_small {
+            details::set(&mut load, details::IS_SMALL, &true);
+        }
         if group.definition().has_aggregates() {
             details::set(&mut load, details::LOG_ENDS, &log_ends(group).await);
         }
@@ -129,6 +143,8 @@ impl<T: Transport> Job<T> {
             record,
             replacement: None,
             data_age: None,
+            is_rollback: options.as_of_us.is_some(),
+            first_session_us: i64::MAX.into(),
             finished: None,
         };
         if options.replace.is_some() {
@@ -136,7 +152,8 @@ impl<T: Transport> Job<T> {
                 Some(as_of_us) => Fill::new(Cause::History, identity, as_of_us),
                 None => Fill::new(Cause::Replace, identity, client.cluster_time_us().await),
             };
-            match Box::pin(Replacement::begin(group, request, fill)).await {
+            let start = ReplacementStart { record: job.record_id(), identity, prepared_for: options.prepared_for };
+            match Box::pin(Replacement::begin(group, request, fill, start)).await {
                 Ok(replacement) => job.replacement = Some(replacement),
                 Err(failure) => return Err(job.fail(&LoadReport::default(), failure).await),
             }
@@ -182,9 +199,19 @@ impl<T: Transport> Job<T> {
     /// Switches to the rows of a replacement, and records the outcome. `total` covers the whole input.
     ///
     /// # Errors
-    /// If a replacement is incomplete, shrinks the feature group too much, or cannot switch.
+    /// If a replacement is incomplete, shrinks the feature group too much, or cannot switch. For any other load, if a
+    /// replacement removes some of its rows.
     pub async fn finish(mut self, total: &LoadReport) -> Result<JobReport, LoadFailure> {
         let mut report = JobReport::default();
+        let session_us = self.first_session_us.load(Ordering::Relaxed);
+        if self.replacement.is_none()
+            && self.needs_rows()
+            && total.rows_acknowledged > 0
+            && let Err(failure) = Box::pin(check_not_replaced(&self.group, session_us)).await
+        {
+            return Err(self.fail(total, failure).await);
+        }
+        self.data_age.iter().for_each(|age| age.end(&self, total.rows_read));
         match Box::pin(self.switch(total)).await {
             Ok(replaced) => report.replaced = replaced,
             Err(failure) => return Err(self.fail(total, failure).await),
@@ -265,6 +292,18 @@ impl<T: Transport> Job<T> {
         let mut id = 0;
         self.record.update(|load| id = load.id);
         id
+    }
+
+    /// Tells replacements that it is about to write. If that fails, [`check_not_replaced`] still protects its rows.
+    pub(super) async fn end_preparation(&self) {
+        let mut was_preparing = false;
+        self.record.update(|load| {
+            was_preparing = details::get(load, details::IS_PREPARING) == Some(true);
+            details::set(load, details::IS_PREPARING, &false);
+        });
+        if was_preparing && self.replacement.is_none() && self.record.is_recorded() {
+            _ = self.record.save().await;
+        }
     }
 
     /// The load time, unless it is the start of the writer session.

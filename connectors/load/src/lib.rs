@@ -6,17 +6,20 @@
 //!
 //! The same file, feature group, options and partition ranges produce the same batches, byte for byte, which makes a
 //! load resumable. Its batches are written in one writer session ([`find_session`]), with sequence numbers for each
-//! partition, so a second run skips those that were already applied. `repeat.rs` decides when it starts over instead.
+//! partition, so a second run skips those that were already applied. `repeat.rs` decides when it starts over instead,
+//! and `agreement.rs` gives concurrent runs the same session.
 //!
 //! A [`Job`] records a load in the cluster. If the load replaces all rows, the job also stages a new generation and
 //! switches to it.
 //!
 //! Start reading at [`load`], and then [`run_job`].
 
+mod agreement;
 mod batcher;
 mod checks;
 mod classifier;
 mod compat;
+mod concurrent_loads;
 mod conversion;
 mod data_age;
 pub mod details;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_client::{Client, Group};
-use stoa_env::{Clock, RealClock, Transport};
+use stoa_env::{BootTime, Clock, RealClock, Transport};
 use stoa_files::Remote;
 use stoa_protocol::checks::{CheckResults, Checker};
 use stoa_protocol::limits::EVENT_FUTURE_US_MAX;
@@ -31,6 +31,8 @@ pub struct OpenLoad<T: Transport> {
     pub(super) group: Group<T>,
     pub(super) request: LoadRequest,
     pub(super) table: Option<TableInput>,
+    /// When opening it began.
+    pub(super) opened: BootTime,
     name: String,
     set: PartitionSet,
     open: Arc<Opener>,
@@ -111,7 +113,7 @@ impl<T: Transport> OpenLoad<T> {
     }
 
     async fn open_with(group: Group<T>, request: &LoadRequest, open: Arc<Opener>) -> Result<Self, LoadFailure> {
-        let own_now_us = RealClock.wall().0;
+        let (opened, own_now_us) = (RealClock.boot(), RealClock.wall().0);
         let (options, definition) = (request.options(request.at_us.unwrap_or(own_now_us)), group.definition().clone());
         let opener = open.clone();
         let (source, digest) =
@@ -126,6 +128,7 @@ impl<T: Transport> OpenLoad<T> {
             group,
             request: request.clone(),
             table: None,
+            opened,
             name,
             set,
             open,
@@ -298,8 +301,8 @@ impl<T: Transport> OpenLoad<T> {
     ) -> Result<LoadReport, LoadFailure> {
         let (target, name, set) = (job.target(), self.name.clone(), partitions_of(job.target())?);
         let identity = job.request.identity(&name, job.session_digest(self.digest), target.definition(), &set);
-        let mut found = repeat.session(target, &identity).await?;
-        if job.once().is_none() && found.session.is_known && self.had_future_rows(found.session.at_us()).await? {
+        let mut found = repeat.session(job, &identity).await?;
+        if job.once().is_none() && found.is_of_other_run && self.had_future_rows(found.session.at_us()).await? {
             found = found.restarted(&identity, repeat.schema(&identity));
         }
         let time_us = job.fixed_time_us().unwrap_or(found.session.at_us());
@@ -320,7 +323,7 @@ impl<T: Transport> OpenLoad<T> {
 
     /// Whether a run at this time rejected rows that are valid now.
     async fn had_future_rows(&mut self, time_us: i64) -> Result<bool, LoadError> {
-        if self.group().event_time.is_none() || self.request.at_us.is_some() {
+        if self.group().event_time.is_none() {
             return Ok(false);
         }
         let newest_us = match self.checked {

@@ -12,11 +12,12 @@ use stoa_protocol::FeatureGroup;
 use stoa_protocol::checks::{CheckResults, Checker, Checks, WriteMark};
 use stoa_protocol::map::PartitionSet;
 
+use super::data_age::DataAge;
 use super::eviction::EvictionCheck;
 use super::reading::{Output, channel};
 use super::repeat::{Repeat, can_repeat_by_id, unsafe_repeat};
 use super::replacement::served_from_us;
-use super::run::{partitions_of, transfer};
+use super::run::{check_load_time, partitions_of, transfer};
 use super::{
     BadRow, BatchSender, Batcher, Frame, InputStats, Job, LoadError, LoadFailure, LoadReport, LoadRequest, LoadSession,
     Pacer, Progress, Silent, SourceFile,
@@ -46,15 +47,22 @@ impl<T: Transport> Job<T> {
     ///
     /// # Errors
     /// If a partition is unavailable, or the load could count events twice.
-    pub async fn ticket(&self) -> Result<Ticket, LoadFailure> {
+    pub async fn ticket(&mut self) -> Result<Ticket, LoadFailure> {
+        if !self.is_rollback && self.needs_rows() {
+            self.data_age = Box::pin(DataAge::of_parts(self)).await;
+        }
         let (target, set) = (self.target(), partitions_of(self.target())?);
         let name = self.request.name.as_deref().unwrap_or_default();
         let identity = self.request.identity(name, self.session_digest(self.content), target.definition(), &set);
-        let found = self.once().unwrap_or(Repeat::Always).session(target, &identity).await?;
+        let found = self.once().unwrap_or(Repeat::Always).session(self, &identity).await?;
         let LoadSession { id, is_known, now_us } = found.session;
         let session = if is_known { id & !0xff } else { id.next_multiple_of(0x100) };
+        let load_time_us = self.fixed_time_us().unwrap_or(session as i64);
+        if let Some(age) = &self.data_age {
+            age.begin_write(self, &self.request.file, load_time_us);
+        }
         Ok(Ticket {
-            load_time_us: self.fixed_time_us().unwrap_or(session as i64),
+            load_time_us,
             is_resumed: is_known,
             current: self.group.definition().clone(),
             target: target.definition().clone(),
@@ -71,11 +79,12 @@ impl Ticket {
     /// One for a dry run, whose parts are only checked.
     ///
     /// # Errors
-    /// If the feature group has no partitions.
+    /// If the feature group has no partitions, or there is a time although the rows have their own.
     pub async fn for_checks<T: Transport>(
         group: &stoa_client::Group<T>,
         at_us: Option<i64>,
     ) -> Result<Self, LoadError> {
+        check_load_time(group.definition(), at_us)?;
         let (now_us, set, current) =
             (group.client().cluster_time_us().await, partitions_of(group)?, group.definition().clone());
         Ok(Self {

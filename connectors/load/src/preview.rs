@@ -76,6 +76,7 @@ pub async fn preview_checked(
     request: &LoadRequest,
     progress: Arc<dyn Progress>,
 ) -> Result<(Preview, Option<TableRead>), LoadError> {
+    super::run::check_load_time(group, request.at_us)?;
     let now_us = RealClock.wall().0;
     let options = request.options(request.at_us.unwrap_or(now_us));
     let (request, group) = (request.clone(), group.clone());

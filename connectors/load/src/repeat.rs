@@ -8,9 +8,10 @@ use stoa_protocol::map::PartitionSet;
 use stoa_protocol::recent_writes::RecentWrites;
 use stoa_protocol::{ErrorCode, FeatureGroup};
 
-use super::identity::{Found, Schema, find_under};
+use super::agreement::Proposal;
+use super::identity::{Found, Schema, find_under, prefix_of};
 use super::job::{failed, refused};
-use super::{LoadFailure, LoadIdentity};
+use super::{Job, LoadFailure, LoadIdentity, LoadSession};
 
 /// Loads that apply once treat higher schema versions as this one, which bounds the search for their sessions.
 const VERSION_MAX: u32 = 64;
@@ -27,6 +28,13 @@ pub(super) enum Repeat<'a> {
     Never,
 }
 
+/// What to do with the newest session of a load.
+enum Decision {
+    Continue(Found),
+    /// There is none, or it cannot be continued.
+    Restart(Found),
+}
+
 impl Repeat<'_> {
     /// The schema that a new session is hashed with. Earlier releases take a session's start for the load time, so
     /// they must not find that of a load with an explicit time.
@@ -39,11 +47,45 @@ impl Repeat<'_> {
         (group.id, version)
     }
 
-    pub async fn session<T: Transport>(
+    /// The session in which a job writes an input.
+    pub async fn session<T: Transport>(self, job: &Job<T>, identity: &LoadIdentity<'_>) -> Result<Found, LoadFailure> {
+        job.end_preparation().await;
+        let (group, mut agreement) = (job.target(), None::<(Proposal, u128)>);
+        // This goes round more than twice only if another run has written a whole session in the meantime.
+        loop {
+            let found = match self.decide(group, identity).await? {
+                Decision::Continue(found) => return Ok(found),
+                Decision::Restart(found) => found,
+            };
+            let previous = found.session.is_known.then_some(found.session.id);
+            let own = found.restarted(identity, self.schema(identity));
+            match agreement {
+                _ if matches!(self, Self::Always) || !job.needs_rows() => return Ok(own),
+                Some((proposal, id)) if proposal.previous == previous => {
+                    let (session, is_of_other_run) = (LoadSession { id, ..own.session }, id != proposal.session);
+                    let agreed = Found { session, set: own.set.clone(), is_of_other_run, ..own };
+                    return Ok(match self {
+                        Self::IfChanged(later)
+                            if is_of_other_run && !is_unchanged(group, identity, &agreed, later).await =>
+                        {
+                            own
+                        }
+                        _ => agreed,
+                    });
+                }
+                _ => {
+                    let proposal = Proposal { input: identity.input_hash(), session: own.session.id, previous };
+                    agreement = Some((proposal, Box::pin(job.agree_on_session(proposal)).await?));
+                }
+            }
+        }
+    }
+
+    async fn decide<T: Transport>(
         self,
         group: &Group<T>,
         identity: &LoadIdentity<'_>,
-    ) -> Result<Found, LoadFailure> {
+    ) -> Result<Decision, LoadFailure> {
         let (client, own) = (group.client(), self.schema(identity));
         let (mut schemas, mut generations) = (vec![own], None);
         if let Self::IfUndone(_) = self {
@@ -87,7 +129,7 @@ impl Repeat<'_> {
             return Err(unsafe_repeat(identity.group, because));
         }
         let found = Found { is_incomplete: doubt.is_some(), ..found };
-        Ok(if continues { found } else { found.restarted(identity, own) })
+        Ok(if continues { Decision::Continue(found) } else { Decision::Restart(found) })
     }
 }
 
@@ -124,6 +166,11 @@ pub(super) fn renews_ttl(group: &FeatureGroup, at_us: Option<i64>) -> bool {
 /// which they tell by the event time.
 pub(super) fn can_repeat_by_id(group: &FeatureGroup) -> bool {
     group.has_event_id() && group.event_time.is_some()
+}
+
+/// Whether a row that is written twice counts twice.
+pub(super) fn counts_repeats(group: &FeatureGroup) -> bool {
+    group.has_aggregates() && !can_repeat_by_id(group)
 }
 
 pub(super) fn unsafe_repeat(group: &FeatureGroup, because: &str) -> LoadFailure {
@@ -212,7 +259,7 @@ async fn is_unchanged<T: Transport>(
 ) -> bool {
     let has_fixed_times = identity.group.event_time.is_some() || identity.at_us.is_some();
     let is_unchanged = |recent: &RecentWrites| match recent.sessions.iter().position(|id| *id == found.session.id) {
-        Some(at) => recent.sessions[at + 1..].iter().all(|id| later.contains(&((id >> 64) as u64))),
+        Some(at) => recent.sessions[at + 1..].iter().all(|id| later.contains(&prefix_of(*id))),
         None => !recent.has_session && (has_fixed_times || recent.written_us < found.session.at_us()),
     };
     !renews_ttl(identity.group, identity.at_us)

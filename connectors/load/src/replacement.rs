@@ -10,6 +10,7 @@ use stoa_protocol::{FeatureGroup, OnExpired};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+use super::concurrent_loads::ReplacementStart;
 use super::job::{failed, refused};
 use super::later_loads::LaterLoads;
 use super::repeat::{renews_ttl, replaced_since};
@@ -75,7 +76,12 @@ pub(super) struct Replacement<T: Transport> {
 }
 
 impl<T: Transport> Replacement<T> {
-    pub async fn begin(opened: &Group<T>, request: &LoadRequest, fill: Fill) -> Result<Self, LoadFailure> {
+    pub async fn begin(
+        opened: &Group<T>,
+        request: &LoadRequest,
+        fill: Fill,
+        start: ReplacementStart,
+    ) -> Result<Self, LoadFailure> {
         let (client, definition, name) = (opened.client(), opened.definition(), opened.definition().full_name());
         let lease = Lease::take(client, &name).await.map_err(failed(definition))?;
         // The last holder of the lease may have switched generations.
@@ -95,7 +101,17 @@ impl<T: Transport> Replacement<T> {
         };
         match this.done_before(&generations, request, fill).await {
             Some(started_us) => this.started_us = started_us,
-            None => this.stage(&generations, request, fill).await?,
+            // A rollback is meant to undo other loads.
+            None if fill.cause != Cause::Replace => this.stage(&generations, request, fill).await?,
+            None => {
+                start.check_other_loads(&this.current).await?;
+                this.stage(&generations, request, fill).await?;
+                // A load that begins to write after this check is copied.
+                if let Err(failure) = start.check_other_loads(&this.current).await {
+                    this.discard().await;
+                    return Err(failure);
+                }
+            }
         }
         if this.staged.as_ref().is_some_and(|staged| !has_same_columns(staged.definition(), definition)) {
             this.discard().await;

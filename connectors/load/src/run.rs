@@ -56,8 +56,8 @@ pub struct LoadRequest {
     pub text: TextOptions,
     /// The maximum number of rows in a batch.
     pub rows_per_batch: usize,
-    /// The load time, in microseconds since the Unix epoch. It is the event time if the feature group has no event time
-    /// column, and the reference for rejecting future events. The default is the start of the load's first run.
+    /// The event time for a feature group without an event time column, in microseconds since the Unix epoch. The
+    /// default is the start of the load's first run. Other feature groups refuse a load that has one.
     pub at_us: Option<i64>,
 }
 
@@ -184,6 +184,17 @@ pub async fn load<T: Transport>(
 ) -> Result<LoadReport, LoadFailure> {
     let input = OpenLoad::open(client, request).await?;
     Ok(run_job(vec![input], &JobOptions::default(), progress).await.single()?.0)
+}
+
+/// Refuses an explicit time for rows that have their own. It would only move the limit on future event times.
+pub(super) fn check_load_time(group: &FeatureGroup, at_us: Option<i64>) -> Result<(), LoadError> {
+    match (&group.event_time, at_us) {
+        (Some(column), Some(_)) => {
+            let why = format!("it takes its event times from the column {column}; leave out --at");
+            Err(LoadError::Csv { path: group.full_name().into(), why })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The current partitions of a feature group.

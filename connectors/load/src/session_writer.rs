@@ -17,6 +17,7 @@ use stoa_protocol::{ErrorCode, LogIndex, PartitionId, RowBatch};
 use tokio::sync::OnceCell;
 
 use super::ReadyBatch;
+use super::repeat::counts_repeats;
 
 /// The deadline for one batch over all attempts, which allows for the loss of a zone and a leader election.
 pub(super) const BATCH_DEADLINE: Duration = Duration::from_secs(30);
@@ -59,6 +60,8 @@ impl<'a, T: Transport> SessionWriter<'a, T> {
         let options = WriterOptions { deadline: BATCH_DEADLINE, session: Some(!session), ..WriterOptions::default() };
         let [forwarder, sessionless] = [options, WriterOptions { session: None, ..options }]
             .map(|options| group.writer(&[], options).expect("no feature is named, so none is wrong"));
+        // Another run of the load may be forwarding the same batches.
+        let forwarder = if counts_repeats(group.definition()) { forwarder.without_resuming() } else { forwarder };
         Self { client: group.client(), session, forwarder, sessionless, partitions: Mutex::default() }
     }
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 use anyhow::bail;
 use clap::{Args, ValueEnum};
 use stoa_client::Client;
-use stoa_env::{Clock, QuicTransport, RealClock};
+use stoa_env::{BootTime, Clock, QuicTransport, RealClock};
 use stoa_load::{
     self as load, Conversion, JobOptions, JobOutcome, JobReport, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad,
     PreviewInput, TableInput, UnknownColumns,
@@ -115,9 +115,9 @@ pub struct LoadCommand {
     /// Number of rows per batch.
     #[arg(long, default_value_t = 1_000)]
     rows_per_batch: usize,
-    /// Event time for a feature group with `event_time: none`, in microseconds since 1970. It does not fill in empty
+    /// Event time for a feature group with `event_time: none`, such as 2027-03-01T02:00:00Z. It does not fill in empty
     /// times. Default: the start time of the load, which is kept when it resumes.
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", value_parser = crate::common::time::parse_event_time)]
     at: Option<i64>,
     /// Do not wait for history to be archived. If the archiver falls too far behind, the history gets a gap.
     #[arg(long)]
@@ -203,13 +203,14 @@ impl LoadCommand {
         buckets: &Buckets,
         bar: &Arc<LoadProgress>,
     ) -> anyhow::Result<u8> {
+        let started = RealClock.boot();
         let tables = self.tables_or_refusal(client, buckets).await?;
-        let (mut outcome, mut job) = self.load_all(client, buckets, &tables, bar).await;
+        let (mut outcome, mut job) = self.load_all(client, buckets, &tables, bar, started).await;
         if let Some(version) = tables.interrupted.filter(|_| outcome[0].failure.is_none()) {
             let later = self.tables_or_refusal(client, buckets).await?;
             if later.inputs.iter().flatten().any(|input| input.table.version != version) {
                 let LoadReport { rows_read, rows_bad, .. } = outcome[0].report;
-                (outcome, job) = self.load_all(client, buckets, &later, bar).await;
+                (outcome, job) = self.load_all(client, buckets, &later, bar, started).await;
                 let counts = format!("{rows_read} rows, {rows_bad} of them rejected");
                 outcome[0]
                     .report
@@ -252,6 +253,7 @@ impl LoadCommand {
         buckets: &Buckets,
         tables: &Tables,
         bar: &Arc<LoadProgress>,
+        command_start: BootTime,
     ) -> (Vec<FileOutcome>, JobReport) {
         let (start, mut inputs) = (RealClock.boot(), Vec::with_capacity(self.files.len()));
         let elapsed_s = || RealClock.boot().since(start).as_secs_f64();
@@ -265,7 +267,9 @@ impl LoadCommand {
             }
         }
         let reads = Vec::from_iter(inputs.iter().map(|input| input.source().table()));
-        let JobOutcome { written, result, .. } = load::run_job(inputs, &self.job_options(), bar.clone()).await;
+        let mut options = self.job_options();
+        options.prepared_for = RealClock.boot().since(command_start);
+        let JobOutcome { written, result, .. } = load::run_job(inputs, &options, bar.clone()).await;
         let other_s = elapsed_s() - written.iter().map(|(_, time)| time.as_secs_f64()).sum::<f64>();
         let has_history = result.as_ref().is_ok_and(|job| job.has_history);
         let mut outcome =
