@@ -144,6 +144,19 @@ async fn a_leader_that_is_slow_to_commit_is_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_buffered_writer_sends_a_batch_once_to_a_slow_leader_and_leaves_one_that_commits_nothing() {
+    for (commit_ms, leader, asked) in [(2_400, 1, &[1][..]), (60_000, 2, &[1, 2])] {
+        let cluster = Cluster::new();
+        let writer = cluster.client().await.group_of(product()).buffered_writer(Duration::from_secs(5));
+        cluster.set(1, NodeBehavior::Slow(Duration::from_millis(commit_ms)));
+        cluster.state().leader = leader;
+        writer.submit(&[batch(&cluster, 5).1]).unwrap();
+        writer.flush().await.unwrap();
+        assert_eq!((cluster.asked(Kind::Write), cluster.state().batches), (asked.to_vec(), 1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_write_behind_a_burst_of_others_is_waited_for_and_sent_once() {
     let cluster = Cluster::new();
     let (client, (partition, rows)) = (cluster.client().await, batch(&cluster, 5));

@@ -248,8 +248,9 @@ async fn search_leader<T: Transport>(
         }
         let sent = shared.now();
         let others = shared.gauges.writes.value().saturating_sub(1) as u32;
-        let default_limit =
-            if kind == Kind::Write { shared.write_timeout.limit(others, sent) } else { attempt_limit(kind, resend) };
+        let adaptive_limit =
+            if kind == Kind::Write { shared.write_timeout.limit(others, sent) } else { Duration::ZERO };
+        let default_limit = attempt_limit(kind, resend).max(adaptive_limit);
         // Half of the time is kept for a new leader, in case this one is cut off from its followers.
         let left = deadline.since(sent);
         let limit = min_limit.max(default_limit.min(left / 2)).min(left);
@@ -333,7 +334,7 @@ async fn search_leader<T: Transport>(
     Err(LeaderFailure { last, attempts: backoff.attempts(), may_be_applied })
 }
 
-/// The timeout of a first attempt at anything but a write.
+/// The timeout of a first attempt. A write gets the adaptive timeout if that is longer.
 fn attempt_limit(kind: AnyKind, resend: Resend) -> Duration {
     match kind {
         AnyKind::Base(Kind::Lifecycle) => ASSESSMENT_LIMIT,
