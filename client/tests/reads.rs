@@ -210,6 +210,23 @@ async fn a_node_that_waits_for_a_position_leaves_time_to_ask_another() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_waits_for_a_position_is_not_ejected() {
+    let cluster = Cluster::new();
+    let view = cluster.client().await.view("test/rank@1").await.unwrap();
+    let at_least = Some(view.get(&rows(0..8), &ReadOptions::default()).await.unwrap().position());
+    cluster.state().behind = Some(1);
+    let options = ReadOptions { at_least, deadline: Duration::from_secs(1), ..ReadOptions::default() };
+    // The first reads are hedged, and the others wait for the node's answer.
+    for at in 0..200 {
+        let answer = view.get(&rows(0..8), &options).await.unwrap();
+        assert_eq!((answer.is_complete(), answer.stats().ejected), (true, 0), "read {at}");
+    }
+    cluster.asked(Kind::Read);
+    view.get(&rows(0..1), &ReadOptions::default()).await.unwrap();
+    assert_eq!(cluster.asked(Kind::Read), [1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_rows_give_an_empty_answer_and_wrong_ones_a_typed_error() {
     let cluster = Cluster::new();
     let view = cluster.client().await.view("test/rank@1").await.unwrap();

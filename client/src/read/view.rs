@@ -61,6 +61,11 @@ impl Default for ReadOptions {
 }
 
 impl ReadOptions {
+    /// Whether a node may wait for a position or a leader before it responds.
+    fn may_wait(&self) -> bool {
+        self.at_least.is_some() || self.level != ReadLevel::default()
+    }
+
     /// Sets the consistency level.
     pub fn at_level(self, level: ReadLevel) -> Self {
         Self { level, ..self }
@@ -305,7 +310,7 @@ impl<T: Transport> View<T> {
         // Reads that may wait for a leader, a position or quota bypass admission, because their latency is not
         // queueing.
         let slot = self.state.quota_slots.take(started);
-        let may_wait = options.at_least.is_some() || options.level != ReadLevel::default() || slot.is_some();
+        let may_wait = options.may_wait() || slot.is_some();
         let is_urgent = options.deadline <= DEADLINE_URGENT_MAX && !may_wait;
         let ticket = match is_urgent.then(|| self.state.admission.enter(started)).transpose() {
             Ok(ticket) => ticket,
@@ -435,7 +440,7 @@ impl<T: Transport> View<T> {
         if read.wire_level() == ReadLevel::REPORT_LAG {
             machine.expect_lag_reports();
         }
-        if read.options.level != ReadLevel::default() {
+        if read.options.may_wait() {
             machine.expect_waits();
         }
         if let ReadLevel::Local { max_staleness: Some(_), on_stale: OnStale::Serve } = read.options.level {
