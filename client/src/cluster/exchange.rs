@@ -44,7 +44,7 @@ pub(crate) async fn exchange<T: Transport>(
         return Box::pin(send_traced(transport, to, params, body.into_body(), limit, span, timeline)).await;
     }
     let request = encode_request(params, params.kind, body, limit)?;
-    if matches!(params.kind, AnyKind::Base(Kind::Scan | Kind::Changes)) {
+    if is_bulk(params.kind) {
         return decode_response(to, params, &Box::pin(transport.call_bulk(to, request, limit)).await?, timeline);
     }
     let response = match params.kind == Kind::Read {
@@ -64,7 +64,16 @@ pub(crate) async fn exchange_untraced<T: Transport>(
     timeline: &mut TimelineId,
 ) -> Result<(FrameHeader, Bytes), CallError> {
     let request = encode_request(params, kind, body.into(), limit)?;
-    decode_response(to, params, &transport.call(to, Channel::Client, request, limit).await?, timeline)
+    let response = match is_bulk(params.kind) {
+        true => Box::pin(transport.call_bulk(to, request, limit)).await,
+        false => transport.call(to, Channel::Client, request, limit).await,
+    };
+    decode_response(to, params, &response?, timeline)
+}
+
+/// Whether the responses are large, and must not delay reads on the same connection.
+fn is_bulk(kind: AnyKind) -> bool {
+    matches!(kind, AnyKind::Base(Kind::Scan | Kind::Changes))
 }
 
 async fn send_traced<T: Transport>(
@@ -170,16 +179,39 @@ mod tests {
         }
     }
 
+    /// Responds only on the connection for large requests.
+    #[derive(Clone)]
+    struct BulkOnly;
+
+    impl Transport for BulkOnly {
+        async fn call(&self, to: Peer, _: Channel, _: Bytes, _: Duration) -> Result<Bytes, TransportError> {
+            Err(TransportError::NotSent { addr: to.addr, reason: "this is the connection for reads".into() })
+        }
+
+        async fn call_bulk(&self, to: Peer, request: Bytes, limit: Duration) -> Result<Bytes, TransportError> {
+            EarlierNode.call(to, Channel::Client, request, limit).await
+        }
+    }
+
+    #[tokio::test]
+    async fn traced_scans_and_change_streams_stay_off_the_connection_for_reads() {
+        let to = Peer { addr: ([127, 0, 0, 1], 1).into(), node: None };
+        for (kind, is_bulk) in [(Kind::Scan, true), (Kind::Changes, true), (Kind::Read, false)] {
+            let (trace, mut timeline) = (Trace { id: 1, parent: 1, sink: Arc::new(|_| {}) }, TimelineId::default());
+            let sent = exchange(&BulkOnly, to, params(kind), [7][..].into(), Duration::from_secs(1), &mut timeline);
+            assert_eq!(trace.scope(sent).await.is_ok(), is_bulk, "{kind:?}");
+        }
+    }
+
+    fn params(kind: Kind) -> RequestParams {
+        let (cluster, map_version) = (ClusterId(1), MapVersion(1));
+        RequestParams { kind: kind.into(), request_id: 1, cluster, map_version, remaining: None }
+    }
+
     #[tokio::test]
     async fn a_request_goes_without_its_trace_where_that_is_not_known_or_does_not_fit() {
         let to = Peer { addr: ([127, 0, 0, 1], 1).into(), node: None };
-        let params = RequestParams {
-            kind: Kind::Read.into(),
-            request_id: 1,
-            cluster: ClusterId(1),
-            map_version: MapVersion(1),
-            remaining: None,
-        };
+        let params = params(Kind::Read);
         let most = FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
         for bytes in [3, most, most + 1] {
             let (body, trace) = (vec![7; bytes], Trace { id: 1, parent: 1, sink: Arc::new(|_| {}) });

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use stoa_env::transport::{ReadClass, ReadSource};
 use stoa_env::{FastPath, PeerIdentity, Urgency};
-use stoa_protocol::frame::{FRAME_HEADER_BYTES, decode_frame, peek_header, set_request_id};
+use stoa_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, decode_frame, peek_header, set_request_id};
 use stoa_protocol::limits::READ_DEADLINE_US_DEFAULT;
 use stoa_protocol::message::Kind;
 use stoa_protocol::read::{DEADLINE_URGENT_MAX, ReadBody};
@@ -39,14 +39,19 @@ pub(crate) fn read_class(request: &[u8]) -> Option<ReadClass> {
 
 /// The remaining time and the body of a read, which may be traced. Nothing is validated.
 fn peek_read(request: &[u8]) -> Option<(Duration, &[u8])> {
-    let header = peek_header(request)?;
-    let (mut kind, mut body) = (header.kind, &request[FRAME_HEADER_BYTES..]);
-    if kind == Kind::Traced as u16 {
+    let (header, body) = peek_untraced(request)?;
+    (header.kind == Kind::Read as u16).then(|| (Duration::from_micros(header.remaining_us), body))
+}
+
+/// The header and the body that a request would have without its trace. Nothing is validated.
+fn peek_untraced(request: &[u8]) -> Option<(FrameHeader, &[u8])> {
+    let (mut header, mut body) = (peek_header(request)?, &request[FRAME_HEADER_BYTES..]);
+    if header.kind == Kind::Traced as u16 {
         let mut input = Reader::new(body);
-        kind = TraceHead::get(&mut input).ok()?.kind;
+        header.kind = TraceHead::get(&mut input).ok()?.kind;
         body = &body[input.position()..];
     }
-    (kind == Kind::Read as u16).then(|| (Duration::from_micros(header.remaining_us), body))
+    Some((header, body))
 }
 
 /// The encoded caller at the start of a body, which is two strings.
@@ -67,7 +72,7 @@ pub(crate) fn shares_task(request: &[u8]) -> bool {
 /// Whether the request is background work, which belongs on a low-priority thread.
 pub(crate) fn is_bulk(request: &[u8]) -> bool {
     let kinds = [Kind::Scan, Kind::Changes, Kind::Restore, Kind::Replace].map(|kind| kind as u16);
-    peek_header(request).is_some_and(|header| kinds.contains(&header.kind))
+    peek_untraced(request).is_some_and(|(header, _)| kinds.contains(&header.kind))
 }
 
 impl Services {

@@ -7,12 +7,14 @@ use bytes::Bytes;
 use stoa_catalog::Principal;
 use stoa_env::{Handler, PeerIdentity};
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
+use stoa_protocol::change_stream::ChangesRequest;
 use stoa_protocol::cost::Cost;
 use stoa_protocol::frame::{FrameHeader, decode_frame, encode_frame};
 use stoa_protocol::key::{KeyBlock, encode_key};
 use stoa_protocol::message::{Caller, Empty, KIND_ERROR, Kind, encode_request};
 use stoa_protocol::read::{Projection, ReadLevel, ReadRequest, SubRequest};
 use stoa_protocol::row_block::parse_answer;
+use stoa_protocol::traffic::TraceHead;
 use stoa_protocol::{ErrorBody, ErrorCode, KeyType, LogIndex, MapVersion, Wire};
 use stoa_raft::metadata::MetadataCommand;
 use stoa_raft::metadata::command::Definitions;
@@ -20,6 +22,7 @@ use stoa_raft::metadata::command::Definitions;
 use super::cluster::{CLUSTER, Cluster, TestNode, until};
 use super::schemas::LIMIT;
 use crate::admission::Tenant;
+use crate::requests::fast_path;
 
 const CATALOG: &str = "
 {kind: project, name: lab, access: {owners: [lea]}, quota: {requests_per_s: 1000000}}
@@ -120,6 +123,32 @@ async fn a_read_that_expands_leaves_the_fast_path_and_needs_working_memory() {
     drop(held);
     let rows = parse_answer(send(&node, "lea", large).await.unwrap()).unwrap();
     assert_eq!(rows[0].as_ref().unwrap().rows(), 400);
+}
+
+#[tokio::test]
+async fn idle_change_streams_use_none_of_the_quota_for_reads() {
+    let (_cluster, node) = two_projects().await;
+    let limited = CATALOG.replace("requests_per_s: 1000000", "requests_per_s: 1");
+    let definitions = stoa_definitions::parse_definitions("catalog", &limited).unwrap();
+    node.services.metadata.propose(MetadataCommand::Define(Definitions { definitions }), LIMIT).await.unwrap();
+    until("the quota is lowered", || node.state().catalog.quotas().any(|(_, quota)| quota.requests_per_s == 1)).await;
+    let group = node.state().catalog.groups().next().unwrap().group.id;
+    let after = vec![(node.services.replicas.table.all_hosted()[0].replica.partition(), None)];
+    let poll = frame(Kind::Changes.into(), &ChangesRequest { group, incarnation: 0, wait_ms: 0, after });
+    for _ in 0..10 {
+        send(&node, "lea", poll.clone()).await.unwrap();
+    }
+    send(&node, "lea", read(&node, 1, 1)).await.unwrap();
+}
+
+#[test]
+fn a_traced_request_is_bulk_work_if_the_request_inside_is() {
+    for (kind, is_bulk) in [(Kind::Scan, true), (Kind::Changes, true), (Kind::Read, false)] {
+        let (header, body) = decode_frame(&frame(kind.into(), &Empty)).unwrap();
+        let body = [&TraceHead { trace: 1, span: 1, kind: header.kind }.to_bytes()[..], &body].concat();
+        let traced = encode_frame(&FrameHeader { kind: Kind::Traced as u16, ..header }, &body);
+        assert_eq!(fast_path::is_bulk(&traced), is_bulk, "{kind:?}");
+    }
 }
 
 #[tokio::test]
