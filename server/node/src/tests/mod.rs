@@ -32,5 +32,6 @@ mod shared_tasks;
 mod sources;
 mod tagged;
 mod timelines;
+mod unarchived;
 mod versions;
 mod write_admission;
