@@ -8,8 +8,9 @@ built=$PWD/target/debug
 export CI=true PATH="$PATH:/usr/sbin:/sbin" CARGO_TARGET_DIR=$PWD/target
 export STOA_TEST_PYTHON=$PWD/target/python/bin/python STOA_TEST_HOPSWORKS_PYTHON=$PWD/target/hopsworks/bin/python
 
-# Filters for the Rust tests that `.ci/run` skips. `.ci/release upgrades` runs those that need earlier releases, and
-# `.ci/release rust` the slow ones. The `simulator` job of `.ci/run` samples faults and scenarios, but not federation.
+# Filters for the Rust tests that `.ci/run` skips. `.ci/release upgrades` runs those that need the previous release,
+# and `.ci/release rust` the slow ones. The `simulator` job of `.ci/run` samples faults and scenarios, but not
+# federation.
 upgrade_tests=release_upgrades::
 slow_tests=(slow:: a_view_is_loaded_with_keys_of_the_command_line)
 # This test needs an idle machine: its split aborts if it pauses writes for over 4 s. `.ci/release kafka` runs it.

@@ -8,7 +8,7 @@ release=$PWD/target/release
 # These Kafka tests run in `nightly streams`, and all others in `release kafka`.
 stream_tests=(test_debezium.py test_failover.py)
 # These platform tests run in `release wheel`, and all others in `nightly recovery`.
-release_platform_tests=(test_older_releases.py test_platform_model.py)
+release_platform_tests=(test_previous_release.py test_platform_model.py)
 
 # The build of `.ci/run`. After that has run, this compiles nothing.
 test_build() {

@@ -19,8 +19,9 @@ Environment:
   STOA_PROGRAM             A built `stoa` [default: a debug build]
   STOA_CONTROLLER_PROGRAM  A built `stoa-controller` [default: a debug build]
   STOA_WORKLOAD_PROGRAM    The controller's example `workload` [default: a debug build]
-  STOA_TEST_RELEASED_V13   The `stoa` of commit 636266f1 [default: built from Git history]
-  STOA_OLD_CONTROLLER      The controller that runs with it [default: STOA_CONTROLLER_PROGRAM]
+  STOA_TEST_RELEASED       The `stoa` of the previous release [default: built from Git history]
+  STOA_TEST_RELEASED_CONTROLLER
+                           Its controller [default: built from Git history]
 
 Needs Linux, root, Python 3.14 or later, iproute2, util-linux, OpenSSL, and micromamba to install the tools.
 END
@@ -53,9 +54,12 @@ build() {
 }
 
 build_released() {
-  [ -z "${STOA_TEST_RELEASED_V13:-}" ] || return 0
-  (cd "$repository" && . .ci/steps.sh && . .ci/releases.sh && build_release STOA_TEST_RELEASED_V13 636266f1)
-  export STOA_TEST_RELEASED_V13=$repository/target/stoa-636266f1
+  pushd "$repository" >/dev/null
+  . .ci/steps.sh
+  . .ci/releases.sh
+  [ -n "${STOA_TEST_RELEASED:-}" ] || build_released_program
+  [ -n "${STOA_TEST_RELEASED_CONTROLLER:-}" ] || build_released_controller
+  popd >/dev/null
 }
 
 case "${1:-}" in

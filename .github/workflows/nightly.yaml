@@ -41,7 +41,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # Some parts build earlier releases from the history.
+          # Some parts build the previous release from the history.
           fetch-depth: 0
           persist-credentials: false
       - name: Install tools

@@ -45,7 +45,7 @@ def test_an_unsupported_expression_is_refused_with_its_file(tmp_path, expression
 def test_a_name_in_comments_tests_or_build_output_is_unknown(tmp_path):
     constant = "const LIMIT: u64 = 1;"
     inline = f"/// {constant}\n#[cfg(test)]\nmod tests {{\n    {constant}\n}}\n"
-    write(tmp_path, {"lib.rs": inline, "tests.rs": constant, "target/a.rs": constant, "tests/compat/a.rs": constant})
+    write(tmp_path, {"lib.rs": inline, "tests.rs": constant, "target/a.rs": constant, "tests/src/a.rs": constant})
     with pytest.raises(SourceError, match="unknown name LIMIT"):
         RustSource(tmp_path).evaluate("LIMIT")
 

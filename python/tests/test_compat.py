@@ -1,16 +1,13 @@
-"""The packages stay compatible with the releases in tests/compat."""
+"""The public names, parameters and defaults of the previous release's packages remain."""
 
 import os
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import griffe
 import pytest
-
-pytestmark = pytest.mark.parametrize("release", ["636266f1", "ff41a94d"])
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = {"stoa": "python/package", "feast_stoa": "python/feast-stoa"}
@@ -63,7 +60,8 @@ def affects_callers(breakage: griffe.Breakage) -> bool:
     return True
 
 
-def test_griffe_finds_no_break(release: str, tmp_path: Path) -> None:
+def test_griffe_finds_no_break(tmp_path: Path) -> None:
+    release = (ROOT / "tests/previous-release").read_text().strip()
     if subprocess.call(["git", "archive", "-o", tmp_path / "old.zip", release, *PACKAGES.values()], cwd=ROOT) != 0:
         give_up = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
         give_up(f"needs commit {release} in the Git history")
@@ -73,8 +71,3 @@ def test_griffe_finds_no_break(release: str, tmp_path: Path) -> None:
     found = [one for name in old for one in griffe.find_breaking_changes(old[name], new[name])]
     breaks = [one.explain() for one in found if affects_callers(one)]
     assert not breaks, "\n".join(breaks)
-
-
-def test_the_frozen_program_runs(release: str) -> None:
-    program = ROOT / "tests/compat" / release / "consumer.py"
-    assert subprocess.check_output([sys.executable, program], text=True) == "ok\n"

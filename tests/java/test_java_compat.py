@@ -1,4 +1,4 @@
-"""The Java client stays source and binary compatible with the releases in tests/compat."""
+"""The Java client stays source and binary compatible with the previous release, whose client works with these nodes."""
 
 import shutil
 import subprocess
@@ -12,10 +12,8 @@ from test_rows import ok
 
 pytestmark = pytest.mark.skipif(not (shutil.which("mvn") and shutil.which("javac")), reason="needs Maven and a JDK")
 
-COMPAT = REPOSITORY / "tests/compat"
+FILES = Path(__file__).with_name("previous_release")
 SOURCES = "java/src/main/java"
-# Both releases have the Java client in another directory.
-RELEASED_SOURCES = f"clients/{SOURCES}"
 PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0"
 SHORT_RUN = "-XX:TieredStopAtLevel=1"
 
@@ -53,11 +51,11 @@ def current(work: Path, libraries: str) -> Path:
     return build(REPOSITORY / SOURCES, libraries, work / "current.jar")
 
 
-@pytest.fixture(scope="module", params=["636266f1", "ff41a94d"])
-def released(request: pytest.FixtureRequest, work: Path, libraries: str) -> Path:
-    archive = work / f"{request.param}.zip"
-    if subprocess.call(["git", "archive", "-o", archive, request.param, RELEASED_SOURCES], cwd=REPOSITORY) != 0:
-        pytest.skip(f"needs commit {request.param} in the Git history")
+@pytest.fixture(scope="module")
+def released(work: Path, libraries: str) -> Path:
+    commit, archive = (REPOSITORY / "tests/previous-release").read_text().strip(), work / "released.zip"
+    if subprocess.call(["git", "archive", "-o", archive, commit, SOURCES], cwd=REPOSITORY) != 0:
+        pytest.skip(f"needs commit {commit} in the Git history")
     shutil.unpack_archive(archive, archive.with_suffix(".src"))
     return build(archive.with_suffix(".src"), libraries, archive.with_suffix(".jar"))
 
@@ -66,23 +64,19 @@ def test_japicmp_finds_no_break(work: Path, libraries: str, released: Path, curr
     jars: list[str | Path] = ["--old", released, "--new", current]
     classpaths = ["--old-classpath", libraries, "--new-classpath", libraries]
     errors = ["--only-incompatible", "--error-on-binary-incompatibility", "--error-on-source-incompatibility"]
-    japicmp = ["-cp", dependencies(COMPAT / "japicmp.xml", work), "japicmp.JApiCmp"]
+    japicmp = ["-cp", dependencies(FILES / "japicmp.xml", work), "japicmp.JApiCmp"]
     run("java", SHORT_RUN, *japicmp, *jars, *classpaths, *errors)
 
 
-def test_the_frozen_program_compiles_and_its_old_classes_run(
-    libraries: str, released: Path, current: Path, tmp_path: Path
-) -> None:
-    frozen = COMPAT / released.stem
-    build(frozen, f"{current}:{libraries}", tmp_path / "recompiled.jar")
-    program = build(frozen, f"{released}:{libraries}", tmp_path / "program.jar")
+def test_the_released_client_reads_and_writes(libraries: str, released: Path, tmp_path: Path) -> None:
+    program = build(FILES, f"{released}:{libraries}", tmp_path / "program.jar")
     rows = [
         {"product_id": 1, "at": "2024-01-01T00:00:00Z", "title": "Shirt", "units": 412},
         {"product_id": 2, "at": "2024-01-01T00:00:00Z", "title": "Jeans", "units": None},
     ]
     with Cluster(tmp_path, partitions=1) as cluster:
-        cluster.stoa("apply", frozen / "shop.yaml")
+        cluster.stoa("apply", FILES / "shop.yaml")
         key = cluster.key("shop", "writer")
-        written = ok(cluster.ask("POST", "/v1/groups/shop/products@1/write", key, json={"rows": rows})).json()
-        options = [SHORT_RUN, "--add-opens=java.base/java.nio=ALL-UNNAMED", "-cp", f"{program}:{current}:{libraries}"]
-        assert run("java", *options, "Consumer", cluster.url(), key, written["position"]) == "ok\n"
+        ok(cluster.ask("POST", "/v1/groups/shop/products@1/write", key, json={"rows": rows}))
+        options = [SHORT_RUN, "--add-opens=java.base/java.nio=ALL-UNNAMED", "-cp", f"{program}:{released}:{libraries}"]
+        assert run("java", *options, "Consumer", cluster.url(), key) == "ok\n"

@@ -3,7 +3,6 @@
 import json
 import re
 import shlex
-from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -11,7 +10,6 @@ import pytest
 from documents import CUSTOMER, SUMS, WIDE, grant, group, project, table, view
 from node_processes import stop
 from recovery_cluster import Cluster
-from test_older_releases import running
 from test_purge import mark, markers
 from test_revocations import exported
 from testbed import Testbed
@@ -40,8 +38,7 @@ def is_blocked(cluster: Cluster, name: str, key: int, ages: Any) -> bool:
     return response.status == 200 and json.loads(response.body)["older"] == [0]
 
 
-@pytest.mark.parametrize("release", [None, 15])
-def test_the_cluster_erases_what_was_dated_ahead_and_keeps_what_came_later(cluster: Cluster, release: int) -> None:
+def test_the_cluster_erases_what_was_dated_ahead_and_keeps_what_came_later(cluster: Cluster) -> None:
     people, sums = "shop/people", "shop/sums"
     pair = group("shop/pair", WIDE), view("shop/pair", "shop/pair.n", "shop/pair.text")
     cluster.apply(project("shop"), CUSTOMER, group("shop/probe"), *table(people, features=WIDE), *pair)
@@ -54,8 +51,7 @@ def test_the_cluster_erases_what_was_dated_ahead_and_keeps_what_came_later(clust
 
     # The command waits for node 3 between listing the keys and deleting their rows.
     cluster.kill(3)
-    with running(cluster, release) if release else nullcontext():
-        command = cluster.spawn("forget", "forget", "customer", "customer_id=1,2,3,4", "--yes")
+    command = cluster.spawn("forget", "forget", "customer", "customer_id=1,2,3,4", "--yes")
     ages = iter(range(9_000, 0, -1))
     until(lambda: is_blocked(cluster, "shop/probe", 1, ages))
     stop(command)
@@ -65,10 +61,6 @@ def test_the_cluster_erases_what_was_dated_ahead_and_keeps_what_came_later(clust
     cluster.write(sums, {2: 1, 4: 4})
 
     cluster.up()
-    if release:
-        # An older client has not named the entity.
-        until(lambda: "--include customer" in "".join(online_waits(cluster)))
-        cluster.must("forget", "--purge", "--include", "customer", "--purge-timeout", 200)
     finish(cluster)
     assert cluster.read(people, [1, 2, 4, 9]) == [GONE, GONE, 44, 9]
     assert cluster.read("shop/pair", [3]) == [[33, "null"]]

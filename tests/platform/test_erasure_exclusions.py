@@ -7,9 +7,8 @@ import pytest
 
 from documents import CUSTOMER, Document, group, project, table, view
 from recovery_cluster import Cluster
-from test_erasure_completeness import GONE, erasures, finish, online_waits
+from test_erasure_completeness import GONE, finish, online_waits
 from test_external_record import wait_for
-from test_older_releases import released, running
 from testbed import Testbed
 from waiting import until
 
@@ -111,17 +110,3 @@ def test_a_join_keeps_the_rows_of_an_excluded_entity(testbed: Testbed, backups: 
     home.run("forget", "--purge", "--exclude-history=pet", "--purge-timeout=0")
     until(lambda: member.join(home, "--ambiguous-erasures", "merge"), lambda result: result.code == 0)
     assert_only_the_customer_is_erased(member)
-
-
-@pytest.mark.full
-def test_an_older_restore_of_keys_that_were_just_erased_waits_for_a_decision(testbed: Testbed, backups: str) -> None:
-    released(15)
-    origin, cluster = testbed.cluster("origin"), testbed.cluster()
-    define(cluster)
-    with running(origin, 15), running(cluster, 15):
-        back_up_an_erasure(origin, backups)
-        cluster.must("restore", backups, "--merge")
-    until(lambda: erasures(cluster) and all("has erased keys" in reason for reason in online_waits(cluster)))
-    assert cluster.read(PETS, ROWS) == [10, 20]
-    cluster.must("forget", "--purge", "--include=customer", "--exclude-history=pet")
-    assert_only_the_customer_is_erased(cluster)

@@ -447,8 +447,10 @@ def test_a_mirror_cannot_depose_an_owner_that_it_reaches(testbed: Testbed, feder
     home.apply(project("shop", cluster="people", mirrors=["ranking"]), CUSTOMER, *table(SCORES))
     owner.write(SCORES, {1: 1})
     member.reads(SCORES, {1: 1})
-    home.kill()
     promote = "federation", "promote", "shop", "--to", "ranking", "--force", "--yes"
+    assert "cluster home is reachable" in member.run(*promote).output
+    assert member.try_write(SCORES, {2: 2}).status == 421
+    home.kill()
     assert "cluster people still serves project shop" in member.run(*promote).output
     owner.kill()
     member.until_ok(*promote)

@@ -12,7 +12,6 @@ import stoa
 from documents import CUSTOMER, WIDE, N, ago, group, project, table
 from node_processes import stop
 from recovery_cluster import Cluster
-from test_older_releases import running
 from testbed import Testbed
 from waiting import WAIT_SECONDS_MAX, until
 
@@ -195,21 +194,6 @@ def test_a_restarted_member_purges_the_list_of_its_home_on_request(testbed: Test
         cluster.must("forget", "--purge")
         wait_until_purged(cluster)
         assert markers(cluster) == set()
-
-
-@pytest.mark.full
-def test_an_erasure_from_before_the_upgrade_is_purged(testbed: Testbed) -> None:
-    cluster = testbed.cluster(start=False)
-    with running(cluster, 15):
-        cluster.up()
-        cluster.apply(project("crm"), CUSTOMER, *table("crm/people", features=WIDE))
-        mark(cluster, "crm/people", "erased")
-        mark(cluster, "crm/people", "kept", key=8)
-        assert cluster.forget(7).code == 0
-    cluster.kill()
-    assert markers(cluster) == {"erased", "kept"}
-    cluster.up(erasure=SOON)
-    until(lambda: markers(cluster), lambda found: found == {"kept"})
 
 
 @pytest.mark.full

@@ -9,7 +9,6 @@ import pytest
 import stoa
 from documents import CUSTOMER, project, table
 from recovery_cluster import Cluster
-from test_older_releases import running
 from testbed import Testbed
 from waiting import until
 
@@ -45,33 +44,16 @@ def assert_zones(cluster: Cluster, zones: list[str], unknown: str) -> None:
     assert "no node is in zone" not in cluster.must("list", "--zone", zones[0]) + cluster.must("list")
 
 
-@pytest.mark.parametrize("mixed", [False, pytest.param(True, marks=pytest.mark.full)])
-def test_nodes_take_cloud_zone_names(testbed: Testbed, mixed: bool) -> None:
+def test_nodes_take_cloud_zone_names(testbed: Testbed) -> None:
     cluster = testbed.cluster(start=False)
-
-    def start(node: int, region: str) -> None:
-        root = [{"node": n, "zone": region + "abc"[n - 1], "addr": cluster.addr(n)} for n in cluster.nodes]
-        cluster.start(node, zone=root[node - 1]["zone"], root=root)
-
-    start(1, "eu-north-1")
-    start(2, "eu-north-1")
-    if mixed:
-        with running(cluster, 13):
-            start(3, "eu_north_1")
-            cluster.wait_until_healthy()
-    else:
-        start(3, "eu-north-1")
+    root = [{"node": n, "zone": "eu-north-1" + "abc"[n - 1], "addr": cluster.addr(n)} for n in cluster.nodes]
+    for node in root:
+        cluster.start(node["node"], zone=node["zone"], root=root)
     cluster.wait_until_healthy()
     assert_zones(cluster, ["eu-north-1a", "eu_north_1b", "eu-north-1c"], unknown="eu-west-1a")
 
 
-@pytest.mark.parametrize("old", [False, pytest.param(True, marks=pytest.mark.full)])
-def test_cloud_zones_match_zones_named_by_their_letter(testbed: Testbed, old: bool) -> None:
-    cluster = testbed.cluster(start=False)
-    if old:
-        with running(cluster, 13):
-            cluster.launch()
-    cluster.up()
+def test_cloud_zones_match_zones_named_by_their_letter(cluster: Cluster) -> None:
     assert_zones(cluster, ["eu-north-1a", "us-central1-b", "eu-north-1c"], unknown="eu-north-1d")
 
 

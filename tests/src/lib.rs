@@ -31,6 +31,9 @@ use stoa::local_cluster::{LocalCluster, LocalClusterOptions};
 
 use wait::LIMIT;
 
+/// The environment variable that names the `stoa` binary of the previous release.
+pub const RELEASED_VARIABLE: &str = "STOA_TEST_RELEASED";
+
 /// Starts three nodes in three zones, and waits for the latest cluster version. Use few partitions, because several
 /// clusters share the machine.
 pub async fn start(name: &str, program: &str, partitions: u64) -> anyhow::Result<LocalCluster> {
@@ -75,23 +78,16 @@ pub fn skip_setup(tools: &[&str], why: &str) -> anyhow::Result<()> {
     if !cfg!(target_os = "linux") || tools.iter().all(is_installed) { unsupported(why) } else { skip(why) }
 }
 
-/// Skips a test that needs the first release.
-///
-/// # Errors
-/// As [`skip_release`].
-pub fn skip_upgrade() -> anyhow::Result<()> {
-    skip_release("STOA_TEST_RELEASED", "4b9ec45")
-}
-
-/// Skips a test that needs an earlier release. CI builds it from Git history, which a source archive does not have.
+/// Skips a test that needs the previous release. CI builds it from Git history, which a source archive does not have.
 ///
 /// # Errors
 /// As [`skip`], if the history is available.
-pub fn skip_release(variable: &str, commit: &str) -> anyhow::Result<()> {
+pub fn skip_release() -> anyhow::Result<()> {
+    let commit = include_str!("../previous-release").trim();
     let mut git = std::process::Command::new("git");
     git.args(["cat-file", "-e", &format!("{commit}^{{commit}}")]).current_dir(repository("."));
     match git.output().is_ok_and(|output| output.status.success()) {
-        true => skip(&format!("{variable} is not set to the binary of release {commit}")),
-        false => unsupported(&format!("{variable} is not set, and this checkout has no history to build it from")),
+        true => skip(&format!("{RELEASED_VARIABLE} is not set to the binary of release {commit}")),
+        false => unsupported(&format!("{RELEASED_VARIABLE} is not set, and this checkout has no history to build it")),
     }
 }

@@ -24,10 +24,10 @@ use crate::PROGRAM;
 type Client = stoa_client::Client<QuicTransport>;
 
 /// The number of items that are written repeatedly, and the range of those that are loaded from a file.
-pub const ITEMS: i64 = 300;
+const ITEMS: i64 = 300;
 const LOADED: std::ops::Range<i64> = 1_000..31_000;
 
-pub async fn start(name: &str, partitions: u64, config: &str) -> anyhow::Result<(LocalCluster, Client)> {
+async fn start(name: &str, partitions: u64, config: &str) -> anyhow::Result<(LocalCluster, Client)> {
     let options = LocalClusterOptions::new(name, PROGRAM);
     let cluster =
         LocalCluster::start(LocalClusterOptions { partitions, config: config.into(), ..options }, LIMIT).await?;

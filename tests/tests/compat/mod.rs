@@ -1,4 +1,4 @@
-//! Applications and data of earlier releases. These tests need no earlier binary, unlike `release_upgrades`.
+//! What a user of an earlier release relies on. These tests need no earlier binary, unlike `release_upgrades`.
 
-mod frozen_applications;
+mod documented_api;
 mod released_data;

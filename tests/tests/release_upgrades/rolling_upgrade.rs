@@ -1,127 +1,69 @@
-//! Rolling upgrades from earlier releases, under load.
-
-use std::ffi::OsStr;
+//! Rolling upgrades of one cluster. The first upgraded node is also rolled back once.
 
 use anyhow::{Context, ensure};
 use stoa::local_cluster::{LocalCluster, LocalClusterOptions, ZONES};
 use stoa_client::{ReadOptions, Rows};
 use stoa_env::{Clock, RealClock};
-use stoa_protocol::map::ClusterMap;
-use stoa_protocol::{NodeId, Value};
+use stoa_protocol::Value;
 use stoa_tests::command::run;
-use stoa_tests::operator::{complete, decommission, healthy, member, node_command, settled};
-use stoa_tests::replicas::{at_latest_version, partitions};
-use stoa_tests::skip_release;
+use stoa_tests::operator::healthy;
+use stoa_tests::replicas::{at_latest_version, equal_digests};
 use stoa_tests::traffic::Traffic;
-use stoa_tests::wait::{LIMIT, until};
+use stoa_tests::wait::LIMIT;
+use stoa_tests::{RELEASED_VARIABLE, skip_release};
 
+use super::{at_released_version, restart};
 use crate::PROGRAM;
 
-const RELEASED_V8: &str = "STOA_TEST_RELEASED_V8";
-const RELEASED_V13: &str = "STOA_TEST_RELEASED_V13";
-const RELEASED_V21: &str = "STOA_TEST_RELEASED_V21";
 const PARTITIONS: u64 = 4;
-const INITIAL: [u64; 3] = [1, 2, 3];
-const READS_PER_S: u32 = 200;
+/// Few enough reads that unoptimized nodes also have time for the loads and backups.
+const READS_PER_S: u32 = 40;
 
-/// 33688c3 is at cluster version 8 and cannot remove nodes. The cluster has a dead node whose replica was replaced by
-/// hand; it blocks version 9 until it is removed.
+/// Every aggregate function, event IDs, and a feature group for partial rows.
+const REPLICATED: &str = "
+{kind: project, name: shop}
+---
+{kind: entity, name: buyer, keys: [{name: buyer_id, type: Int64}]}
+---
+{kind: feature_group, project: shop, name: orders, version: 1, entity: buyer, event_time: at,
+ features: [{name: order_id, type: Int64}, {name: amount, type: Float64}],
+ aggregates: [{name: orders, function: count, window: 1h}, {name: spend, function: sum, of: amount, window: 7d},
+              {name: refunds, function: count, window: 7d, filter: amount < 0},
+              {name: usual, function: mean, of: amount, window: 7d},
+              {name: spread, function: stddev, of: amount, window: 7d},
+              {name: least, function: min, of: amount, window: 7d},
+              {name: most, function: max, of: amount, window: 7d},
+              {name: recent, function: last, of: amount, limit: 3, window: 7d},
+              {name: favorite, function: most_frequent, of: amount, limit: 2, among: 8, window: 7d},
+              {name: amounts, function: distinct, of: amount, limit: 8, window: 7d}]}
+---
+{kind: feature_group, project: shop, name: unique_orders, version: 1, entity: buyer, event_time: at, event_id: order_id,
+ features: [{name: order_id, type: Int64}, {name: amount, type: Float64}],
+ aggregates: [{name: spend, function: sum, of: amount, window: lifetime}]}
+---
+{kind: feature_group, project: shop, name: profiles, version: 1, entity: buyer, event_time: at, ttl: 30d,
+ features: [{name: order_id, type: Int64}, {name: amount, type: Float64}, {name: city, type: String}]}
+";
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_with_a_dead_node_is_upgraded_from_33688c3_under_load() -> anyhow::Result<()> {
-    let Some(released) = std::env::var_os(RELEASED_V8) else {
-        return skip_release(RELEASED_V8, "33688c3");
-    };
-    let options = LocalClusterOptions::new("rolling_upgrade", &released);
-    let mut cluster = LocalCluster::start(LocalClusterOptions { partitions: PARTITIONS, ..options }, LIMIT).await?;
-    healthy(&cluster).await?;
-    at_version(&cluster, 8).await?;
+async fn reads_writes_and_the_released_cli_work_throughout() -> anyhow::Result<()> {
+    let Ok(released) = std::env::var(RELEASED_VARIABLE) else { return skip_release() };
+    let mut cluster = start("rolling_upgrade", &released).await?;
     let mut traffic = Traffic::start(&cluster, READS_PER_S).await?;
-    let dead = move_to_new_node(&mut cluster, INITIAL[0]).await?;
-    healthy(&cluster).await?;
-    cluster.retire(dead).await?;
-    let spare = move_to_new_node(&mut cluster, dead).await?;
-    traffic.checkpoint("33688c3 with a dead node").await?;
-
-    cluster.set_program(PROGRAM);
-    // `can-stop` needs one upgraded node, so the first restart relies on the status of the replicas.
-    at_version(&cluster, 8).await?;
-    upgrade(&mut cluster, spare).await?;
-    // The metadata group cannot remove a node while its members run the old release.
-    let early = node_command(&cluster, "remove", dead).await?;
-    ensure!(early.code == Some(1), "{early:?}");
-    for node in INITIAL {
-        // It fails at once while the only upgraded node is not answering yet.
-        until("can-stop", async || complete(&cluster, "can-stop", node).await).await?;
-        upgrade(&mut cluster, node).await?;
-        traffic.checkpoint(&format!("node {node} upgraded")).await?;
-    }
-
-    at_version(&cluster, 8).await?;
-    let status = run(&cluster, &["status"]).await?;
-    ensure!(status.code == Some(1), "node {dead} is down: {status:?}");
-    complete(&cluster, "remove", dead).await?;
-    healthy(&cluster).await?;
-    at_latest_version(&cluster.client(ZONES[0]).await?).await?;
-    traffic.checkpoint("dead node removed").await?;
-
-    decommission(&mut cluster, &INITIAL[..1]).await?;
-    settled(&cluster, "all replicas of the zone on the spare node", |health| {
-        ensure!(health.nodes.len() == 3 && u64::from(member(health, spare)?.replicas) == PARTITIONS + 1);
-        Ok(())
-    })
-    .await?;
-    traffic.checkpoint("initial node drained").await?;
-    traffic.stop().await?;
-    traffic.verify(&cluster).await?;
-
-    cluster.set_program(released);
-    healthy(&cluster).await.context("the old CLI")
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_with_aggregates_is_upgraded_from_636266f1_under_load() -> anyhow::Result<()> {
-    let Some(released) = std::env::var_os(RELEASED_V13) else {
-        return skip_release(RELEASED_V13, "636266f1");
-    };
-    upgrade_with_aggregates(&released, 13).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_with_aggregates_is_upgraded_from_ff41a94d_under_load() -> anyhow::Result<()> {
-    let Some(released) = std::env::var_os(RELEASED_V21) else {
-        return skip_release(RELEASED_V21, "ff41a94d");
-    };
-    upgrade_with_aggregates(&released, 21).await
-}
-
-/// Upgrades from the binary `old`, whose latest cluster version is `version`. The first upgraded node is also rolled
-/// back once.
-async fn upgrade_with_aggregates(old: &OsStr, version: u32) -> anyhow::Result<()> {
-    let new = OsStr::new(PROGRAM);
-    let options = LocalClusterOptions::new(&format!("rolling_upgrade_v{version}"), old);
-    let mut cluster = LocalCluster::start(LocalClusterOptions { partitions: PARTITIONS, ..options }, LIMIT).await?;
-    healthy(&cluster).await?;
-    at_version(&cluster, version).await?;
-    // Few enough reads that unoptimized nodes also have time for the loads and backups.
-    let mut traffic = Traffic::start(&cluster, READS_PER_S / 5).await?;
     let mut projects = 1;
     add_project(&cluster, projects).await?;
 
-    for (node, program) in [(1, new), (1, old), (1, new), (2, new), (3, new)] {
-        at_version(&cluster, version).await?;
-        complete(&cluster, "can-stop", node).await?;
-        cluster.set_program(program);
-        upgrade(&mut cluster, node).await?;
-        healthy(&cluster).await?;
+    for (node, program) in restarts(&released) {
+        restart(&mut cluster, node, program).await?;
         projects += 1;
         add_project(&cluster, projects).await?;
-        traffic.checkpoint(&format!("node {node} runs {}", program.display())).await?;
+        traffic.checkpoint(&format!("node {node} runs {program}")).await?;
     }
     at_latest_version(&cluster.client(ZONES[0]).await?).await?;
 
-    cluster.set_program(old);
+    cluster.set_program(&released);
     add_project(&cluster, projects + 1).await.context("the old CLI")?;
-    for (program, destination) in [(old, "old-backup"), (new, "new-backup")] {
+    for (program, destination) in [(released.as_str(), "old-backup"), (PROGRAM, "new-backup")] {
         cluster.set_program(program);
         for project in 1..=projects + 1 {
             let plan = run(&cluster, &["plan", "--json", &format!("sales{project}.yaml")]).await?.succeeded()?;
@@ -133,6 +75,64 @@ async fn upgrade_with_aggregates(old: &OsStr, version: u32) -> anyhow::Result<()
     traffic.checkpoint("all nodes upgraded").await?;
     traffic.stop().await?;
     traffic.verify_with_other_rows(&cluster, projects as u64 + 1).await
+}
+
+/// The comparison needs a pause in the writes, and must precede the next restart, which replays the log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn both_releases_apply_a_log_to_the_same_state() -> anyhow::Result<()> {
+    let Ok(released) = std::env::var(RELEASED_VARIABLE) else { return skip_release() };
+    let mut cluster = start("mixed_replicas", &released).await?;
+    std::fs::write(cluster.dir().join("shop.yaml"), REPLICATED)?;
+    run(&cluster, &["apply", "shop.yaml"]).await?.succeeded()?;
+
+    for (round, (node, program)) in (0..).zip(restarts(&released)) {
+        restart(&mut cluster, node, program).await?;
+        change_rows(&cluster, round).await?;
+        let digests = equal_digests(&cluster.client(ZONES[0]).await?).await;
+        digests.with_context(|| format!("node {node} runs {program}"))?;
+    }
+    Ok(())
+}
+
+async fn start(name: &str, released: &str) -> anyhow::Result<LocalCluster> {
+    let options = LocalClusterOptions { partitions: PARTITIONS, ..LocalClusterOptions::new(name, released) };
+    let cluster = LocalCluster::start(options, LIMIT).await?;
+    healthy(&cluster).await?;
+    at_released_version(&cluster).await?;
+    Ok(cluster)
+}
+
+/// Each node in turn, with the binary that it gets.
+fn restarts(released: &str) -> [(u64, &str); 5] {
+    [(1, PROGRAM), (1, released), (1, PROGRAM), (2, PROGRAM), (3, PROGRAM)]
+}
+
+/// Loads late, repeated and non-finite events into [`REPLICATED`], replaces rows, and erases a buyer.
+async fn change_rows(cluster: &LocalCluster, round: i64) -> anyhow::Result<()> {
+    let now_s = RealClock.wall().0 / 1_000_000;
+    let amounts = ["2.5", "-0.0", "NaN", "inf", "-7.25", "", "1e300"].into_iter().cycle();
+    let orders = (0..200).zip(amounts).map(|(event, amount)| {
+        format!("{},{},{},{amount}\n", event % 20, now_s - event * 7 % 100, round * 40 + event % 80)
+    });
+    std::fs::write(
+        cluster.dir().join("orders.csv"),
+        format!("buyer_id,at,order_id,amount\n{}", String::from_iter(orders)),
+    )?;
+    let cities = String::from_iter((0..30).map(|buyer| format!("{buyer},{},city {round}\n", now_s - 50)));
+    std::fs::write(cluster.dir().join("cities.csv"), format!("buyer_id,at,city\n{cities}"))?;
+    let erased = format!("buyer_id={round}");
+    let commands: [&[&str]; 6] = [
+        &["load", "shop/orders@1", "orders.csv"],
+        &["load", "shop/orders@1", "orders.csv"],
+        &["load", "shop/unique_orders@1", "orders.csv"],
+        &["load", "shop/profiles@1", "cities.csv", "--replace"],
+        &["load", "shop/profiles@1", "orders.csv"],
+        &["forget", "buyer", &erased, "--yes"],
+    ];
+    for command in commands {
+        run(cluster, command).await?.succeeded()?;
+    }
+    Ok(())
 }
 
 /// Defines and loads project `sales{number}` with the cluster's current CLI, then reads all such projects in every zone.
@@ -158,56 +158,4 @@ async fn add_project(cluster: &LocalCluster, number: i64) -> anyhow::Result<()> 
         }
     }
     Ok(())
-}
-
-/// Adds a node to the first zone, and moves a replica there as the old release requires.
-async fn move_to_new_node(cluster: &mut LocalCluster, from: u64) -> anyhow::Result<u64> {
-    let to = cluster.add_node(ZONES[0], INITIAL)?;
-    let partition = partitions(&cluster.client(ZONES[0]).await?).pop_first().context("no partition")?;
-    in_every_map(cluster, "the new node", |map| map.node(NodeId(to)).is_some()).await?;
-    let line = format!("replica replace --partition {partition} --node {from} --to {to}");
-    run(cluster, &line.split(' ').collect::<Vec<_>>()).await?.succeeded()?;
-    in_every_map(cluster, "the moved replica", |map| {
-        map.partition(partition).is_some_and(|of| of.replicas.iter().any(|replica| replica.node.0 == to))
-    })
-    .await?;
-    Ok(to)
-}
-
-async fn in_every_map(cluster: &LocalCluster, what: &str, has: impl Fn(&ClusterMap) -> bool) -> anyhow::Result<()> {
-    let client = cluster.client(ZONES[0]).await?;
-    until(what, async || {
-        for node in cluster.nodes() {
-            let map = client.fetch_map(NodeId(node), LIMIT).await?;
-            ensure!(has(&map), "node {node} has {map:?}");
-        }
-        Ok(())
-    })
-    .await
-}
-
-async fn upgrade(cluster: &mut LocalCluster, node: u64) -> anyhow::Result<()> {
-    ensure!(cluster.terminate(node, LIMIT).await?.success(), "{}", cluster.log_tails());
-    if let Some(at) = INITIAL.iter().position(|initial| *initial == node) {
-        let other = INITIAL[(at + 1) % INITIAL.len()];
-        let refused = node_command(cluster, "can-stop", other).await?;
-        ensure!(refused.code == Some(1), "node {other} may stop while node {node} is down: {refused:?}");
-    }
-    cluster.start_node(node)?;
-    let (client, addr) = (cluster.client(ZONES[0]).await?, cluster.addr(node)?);
-    until("a started node", async || Ok(client.status_at(addr, LIMIT / 12).await.map(drop)?)).await
-}
-
-/// Waits until all running nodes are at a cluster version and serve their replicas.
-async fn at_version(cluster: &LocalCluster, version: u32) -> anyhow::Result<()> {
-    let client = cluster.client(ZONES[0]).await?;
-    until(&format!("serving nodes at cluster version {version}"), async || {
-        for node in cluster.nodes() {
-            let status = client.status_at(cluster.addr(node)?, LIMIT).await?;
-            let is_serving = status.replicas.iter().all(|replica| replica.trouble.is_empty());
-            ensure!(status.cluster_version == version && is_serving, "{status:?}");
-        }
-        Ok(())
-    })
-    .await
 }

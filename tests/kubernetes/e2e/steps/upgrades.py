@@ -11,8 +11,6 @@ from kubernetes_cluster.tools import REPOSITORY, run
 from ..scenario import CRASHING_IMAGE, Scenario
 from .lifecycle import OLD_VERSION, VALUES, claim_ids, programs
 
-_RELEASE, _RELEASED_VERSION = "636266f1", 13
-
 
 def upgrade(test: Scenario) -> None:
     """The cluster version rises only when the upgrade is finalized. A rollback is then refused."""
@@ -39,30 +37,31 @@ def upgrade(test: Scenario) -> None:
 
 
 def released_upgrade(test: Scenario) -> None:
-    """The chart and the nodes of 636266f1 are upgraded, rolled back, upgraded again and finalized."""
+    """The previous release's chart, controller and nodes are upgraded, rolled back, upgraded again and finalized."""
     release, chart = test.release, SCRATCH / "released.tgz"
-    run("git", "-C", REPOSITORY, "archive", "--prefix=stoa/", f"--output={chart}", f"{_RELEASE}:deploy/helm/stoa")
-    old = programs() | {"stoa": Path(os.environ["STOA_TEST_RELEASED_V13"])}
-    if controller := os.environ.get("STOA_OLD_CONTROLLER"):
-        old["stoa-controller"] = Path(controller)
+    commit = (REPOSITORY / "tests/previous-release").read_text().strip()
+    run("git", "-C", REPOSITORY, "archive", "--prefix=stoa/", f"--output={chart}", f"{commit}:deploy/helm/stoa")
+    variables = {"stoa": "STOA_TEST_RELEASED", "stoa-controller": "STOA_TEST_RELEASED_CONTROLLER"}
+    old: dict[str, Path | str] = {name: Path(os.environ[variable]) for name, variable in variables.items()}
     test.kubelet.add_image("stoa:released", old)
     test.kubelet.add_image("stoa:new", programs())
     values = {key: value for key, value in VALUES.items() if key != "clusterVersion"}
     release.apply(values | {"image": {"tag": "released"}}, chart)
     test.settle()
     test.start_workload("shared")
-    claims = claim_ids(test)
+    claims, released_version = claim_ids(test), _chart_version(test)
+    assert release.cluster_versions() == {released_version}
 
     roll_out(test, {"image": {"tag": "new"}})
     test.expect("UpgradeComplete")
-    assert release.cluster_versions() == {_RELEASED_VERSION}
+    assert release.cluster_versions() == {released_version}
     upgraded = set(release.pods().values())
     release.roll_back()
     test.wait("all pods to be rolled back", lambda: upgraded.isdisjoint(test.kubelet.pods()))
     test.settle()
 
     roll_out(test, {"image": {"tag": "new"}, "upgrade": {"finalizeAfter": "0s"}})
-    newest = json.loads(release.helm("get", "values", "stoa", "--all", "--output=json"))["clusterVersion"]
+    newest = _chart_version(test)
     test.wait("the version to rise", lambda: release.status()["cluster-version"] == str(newest))
     test.settle()
     assert release.cluster_versions() == {newest}
@@ -94,6 +93,11 @@ def roll_out(test: Scenario, values: Json) -> None:
         test.expect("RestartingPod", about=pod.name)
     test.wait("all pods to be replaced", lambda: old.isdisjoint(test.kubelet.pods()))
     test.settle()
+
+
+def _chart_version(test: Scenario) -> int:
+    """The cluster version of the installed chart."""
+    return int(json.loads(test.release.helm("get", "values", "stoa", "--all", "--output=json"))["clusterVersion"])
 
 
 def _stall_and_roll_back(test: Scenario, tag: str, cause: str) -> None:

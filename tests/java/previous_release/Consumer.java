@@ -6,7 +6,7 @@ import java.util.Map;
 import java.util.Objects;
 import stoa.client.*;
 
-/** A frozen application of release ff41a94d. Its arguments are a node's URL, an API key and the position of a write. */
+/** An application that runs with the previous release's client. Its arguments are a node's URL and an API key. */
 public final class Consumer {
     private static final Duration DEADLINE = Duration.ofSeconds(30);
     private static final Instant AT = Instant.parse("2024-01-02T00:00:00Z");
