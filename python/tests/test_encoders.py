@@ -315,6 +315,59 @@ def test_the_mean_of_one_value_is_recorded_as_that_value(view, training):
     assert fitted.fitted_on.values_of == ["flat"]
 
 
+@pytest.fixture(scope="module")
+def skewed(define):
+    """A view, and a training set of its 100 keys."""
+    columns = {
+        "refunds": ("Int64", [0] * 85 + list(range(1, 16))),
+        "fraud": ("Bool", [False] * 99 + [True]),
+        "tiny": ("Float64", [n * 1e-12 for n in range(100)]),
+        "noise": ("Float64", [0.3] * 90 + [0.1 + 0.2] * 10),
+        "marked": ("Int64", [1, None] * 50),
+        "serial": ("Int64", [2**40 + n for n in range(100)]),
+        "country": ("String", ["CH"] * 100),
+    }
+    group, view = define({name: kind for name, (kind, _) in columns.items()}, event_time="at", history=True)
+    group.write({"id": range(100), "at": [AT] * 100} | {name: values for name, (_, values) in columns.items()})
+    return view, view.training_set(LABELS[["id", "at"]][:100], time="at", name="skewed")
+
+
+def test_buckets_separate_values_that_the_quantiles_would_merge(client, skewed):
+    view, training = skewed
+    with warnings.catch_warnings(action="error"):
+        fitted = view.fit(training, [Buckets("refunds", 4), Buckets("fraud", 2), Buckets("tiny", 4)])
+    client.apply(fitted)
+    found = client.view(fitted).get(range(100), timeout=60).to_dict()
+    assert found["refunds_bucket"] == [0] * 85 + [1] * 5 + [2] * 5 + [3] * 5
+    assert found["fraud_bucket"] == [0] * 99 + [1]
+    assert found["tiny_bucket"] == [n // 25 for n in range(100)]
+
+
+def test_a_fit_names_each_encoder_that_is_constant(skewed):
+    constant = [
+        *(kind("marked") for kind in (Impute, StandardScale, MinMaxScale, RobustScale, Buckets, Ordinal)),
+        *(Impute("country", "most_frequent"), Ordinal("country"), OneHot("country"), Hash("country", 8)),
+        Impute("serial"),
+        Buckets("noise"),
+        Buckets("refunds", edges=[100]),
+        OneHot(Buckets("refunds", edges=[-1])),
+        Ordinal("refunds", categories=[-1]),
+        OneHot("refunds", categories=[-1]),
+        Hash("refunds", 1),
+    ]
+    varying = [
+        *(OneHot("marked"), Impute("marked", value=0), Ordinal("marked", categories=[1])),
+        *(RobustScale("refunds"), MinMaxScale("tiny"), Hash("serial", 2), Hash("id", 2)),
+        OneHot("serial", categories=[2**40 + 51]),
+    ]
+    view, training = skewed
+    encoders = [replace(one, name=f"e{at}") for at, one in enumerate(constant + varying)]
+    with pytest.warns(UserWarning, match="is constant") as caught:
+        view.fit(training, encoders)
+    assert [str(one.message).split()[0] for one in caught] == [one.name for one in encoders[: len(constant)]]
+    assert {one.filename for one in caught} == {__file__}
+
+
 def test_a_null_category_must_come_last(view, training):
     with pytest.raises(stoa.InvalidInput, match="None must be the last"):
         view.fit(training, [Ordinal("stock", categories=[3, None, 1])])

@@ -4,9 +4,8 @@ Constants end up in the catalog, in Git and in backups, where neither permission
 of a personal feature or a key may become one. Encoders get statistics only through `Column`, which enforces that.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import cache
 from typing import Literal
 
 from ...errors import InvalidInput
@@ -15,6 +14,9 @@ from .rows import FitRows
 
 # A mean of fewer keys says too much about each of them.
 PERSONAL_KEYS_MIN = 20
+# Enough distinct values to show that nearly any encoder is not constant.
+_SAMPLE_VALUES = 10_000
+_INT64_MIN = -(2**63)
 
 Kind = Literal["string", "integer", "float"]
 
@@ -30,7 +32,7 @@ class Columns:
     ) -> None:
         self._rows, self._types, self._sources, self._personal = rows, types, sources, personal
         self._lookup_keys = {column["name"]: column["keys"] for column in rows.view["columns"]}
-        self._distribution = cache(lambda name: rows.distribution(name, types[name]))
+        self._distributions: dict[str, Distribution] = {}
         self.values_of: set[str] = set()
         """The stored features whose values have been handed out."""
 
@@ -78,6 +80,20 @@ class Columns:
             self._hand_out(name)
         return found
 
+    def samples(self, name: str) -> Iterator[Distribution]:
+        """Growing parts of a column, up to all of it, or none if the rows lack it. They must not become constants."""
+        if name in self._distributions:
+            yield self._distributions[name]
+        elif self._rows.has_values(name):
+            # A column that is only hashed can have more values than fit into memory.
+            yield self._rows.distribution(name, self._types[name], _SAMPLE_VALUES)
+            yield self._distribution(name)
+
+    def _distribution(self, name: str) -> Distribution:
+        if name not in self._distributions:
+            self._distributions[name] = self._rows.distribution(name, self._types[name])
+        return self._distributions[name]
+
     def _hand_out(self, name: str) -> None:
         self.values_of.update(source for source in self._sources_of(name) if source in self._lookup_keys)
 
@@ -108,7 +124,9 @@ class Column:
     def imputed(self, value: float | str) -> Column:
         kind = "float" if isinstance(value, float) else self.kind
         fill = float(value) if kind == "float" else value
-        return replace(self, sql=f"coalesce({self.sql}, {literal(fill)})", kind=kind, fill=fill)
+        # In an expression, the sign is an operator, and 2^63 is not an Int64.
+        constant = f"{_INT64_MIN + 1} - 1" if kind == "integer" and fill == _INT64_MIN else literal(fill)
+        return replace(self, sql=f"coalesce({self.sql}, {constant})", kind=kind, fill=fill)
 
     def categories(self) -> Distribution:
         return self._filled(self.columns.values(self.name, "list the allowed values in categories=, or use Hash"))
@@ -122,6 +140,10 @@ class Column:
         found = self._not_empty(self._filled(self.columns.averaged(self.name)))
         return found.rows, *found.moments()
 
+    def samples(self) -> Iterator[Distribution]:
+        """See `Columns.samples`. They are from before the imputation."""
+        return self.columns.samples(self.name)
+
     def _filled(self, found: Distribution) -> Distribution:
         return found if self.fill is None else found.filled(self.fill)
 
@@ -131,5 +153,7 @@ class Column:
         return found
 
 
-def literal(value: float | str) -> str:
+def literal(value: float | str | None) -> str:
+    if value is None:
+        return "NULL"
     return "'" + value.replace("'", "''") + "'" if isinstance(value, str) else repr(value)

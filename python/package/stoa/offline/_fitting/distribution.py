@@ -40,6 +40,11 @@ class Distribution:
         added = np.array([value], object if isinstance(value, str) else None)
         return Distribution.of(pa.array(np.append(self.values, added)), pa.array(np.append(self.counts, self.nulls)))
 
+    def above(self, limit: float) -> Distribution:
+        """The numbers that are greater than `limit` as floats, without nulls."""
+        is_kept = self.values.astype(np.float64) > limit
+        return Distribution(self.values[is_kept], self.counts[is_kept], 0)
+
     @property
     def rows(self) -> int:
         """The number of rows with a value."""

@@ -11,6 +11,7 @@ from ..._inputs import to_python
 from ...encoders import Buckets, Encoder, Hash, Impute, MinMaxScale, OneHot, Ordinal, RobustScale, StandardScale
 from ...errors import InvalidInput
 from .columns import Column, Columns
+from .distribution import Distribution
 
 # The limits of the expression engine.
 TABLE_VALUES_MAX, ONE_HOT_COLUMNS_MAX, HASH_BUCKETS_MAX, NAME_LENGTH_MAX = 10_000, 256, 1 << 24, 64
@@ -127,11 +128,26 @@ def _center_and_scale(encoder: StandardScale | MinMaxScale | RobustScale, column
 
 
 def _quantile_edges(column: Column, count: int) -> list[float]:
-    shares = np.linspace(0, 100, _count("count", count, 2, TABLE_VALUES_MAX) + 1) / 100
+    """Those of scikit-learn, unless it would put different values into a single bucket."""
+    count = _count("count", count, 2, TABLE_VALUES_MAX)
     found = column.values("pass edges=")
+    if edges := _bucket_starts(column, found, count, _BUCKET_WIDTH_MIN)[1:]:
+        return edges
+    # Either all values are tiny, or most rows have the lowest one, which then gets a bucket of its own.
+    lowest, highest = found.quantile(0), found.quantile(1)
+    width = _BUCKET_WIDTH_MIN * min(max(abs(lowest), abs(highest)), 1)
+    if edges := _bucket_starts(column, found, count, width)[1:]:
+        return edges
+    others = found.above(lowest + width)
+    return _bucket_starts(column, others, count - 1, width) if others.rows else []
+
+
+def _bucket_starts(column: Column, found: Distribution, count: int, width: float) -> list[float]:
+    """The lower edges of the quantile buckets, without those within `width` of the one before."""
+    shares = np.linspace(0, 100, count + 1) / 100
     # The last bucket has no upper edge, so it may hold the largest value alone.
     starts = np.array([_finite(column, found.cut_point(share)) for share in shares[:-1].tolist()])
-    return list(starts[np.ediff1d(starts, to_begin=np.inf) > _BUCKET_WIDTH_MIN][1:].tolist())
+    return list(starts[np.ediff1d(starts, to_begin=np.inf) > width].tolist())
 
 
 def _categories(column: Column, given: Sequence[Any] | None) -> list[Any]:

@@ -1,6 +1,7 @@
 """Derives a view version with encoders from a view and its training set."""
 
 import json
+import warnings
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any, cast
@@ -12,6 +13,7 @@ from ...encoders import Buckets, Encoder, Hash, Impute, MinMaxScale, OneHot, Ord
 from ...errors import InvalidInput, Unavailable
 from ...types import FeatureType
 from .columns import Columns
+from .constant import is_constant
 from .expressions import Expressions, suffixed
 from .rows import fit_rows
 
@@ -44,7 +46,17 @@ def fit(view: View, training: Any, encoders: Iterable[Encoder], rows: Any, versi
 
     columns = Columns(selected, types, source["sources"], source["personal"])
     expressions = Expressions(columns, taken | set(named))
-    encoded = [OnDemandFeature(name, expressions.of(encoder)) for name, encoder in named.items()]
+    encoded = []
+    for name, encoder in named.items():
+        earlier = set(expressions.tables)
+        encoded.append(feature := OnDemandFeature(name, expressions.of(encoder)))
+        tables = {table: values for table, values in expressions.tables.items() if table not in earlier}
+        if is_constant(feature, tables, columns[_feature_of(encoder)]):
+            warnings.warn(
+                f"{name} is constant: apart from nulls, {type(encoder).__name__} encodes {_feature_of(encoder)} as the "
+                "same value in all selected rows. Leave it out, or check the rows and the encoder's arguments",
+                stacklevel=3,
+            )
 
     replaced = set(map(_feature_of, named.values()))
     project, _, rest = view.name.partition("/")

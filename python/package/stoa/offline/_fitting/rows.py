@@ -29,8 +29,11 @@ class FitRows(Protocol):
     view: Mapping[str, Any]
     count: int
 
-    def distribution(self, column: str, kind: str) -> Distribution:
-        """The values of a feature or input."""
+    def has_values(self, column: str) -> bool:
+        """Whether `distribution` can read the column. It cannot read a key, nor a feature that a log omits."""
+
+    def distribution(self, column: str, kind: str, limit: int | None = None) -> Distribution:
+        """The values of a feature or input. With a `limit`, it may stop at that many distinct ones."""
 
     def distinct_keys(self, keys: Sequence[str], column: str) -> int:
         """How many different keys have a value in the column."""
@@ -61,11 +64,14 @@ class _DuckDBRows:
         self._mask = self._mask & ~erased_rows(link, training)
         self.count = int(self._mask.sum())
 
-    def distribution(self, column: str, kind: str) -> Distribution:
+    def has_values(self, column: str) -> bool:
+        return column in self._training._joined.columns or column in inputs_of(self._training._view)
+
+    def distribution(self, column: str, kind: str, limit: int | None = None) -> Distribution:
         if column in inputs_of(self._training._view):
             values = input_values(column, kind, compress(self._training._labels.values(column), self._mask))
             return _of_input(column, kind, Counter(values))
-        found = self._query(f'SELECT "{column}", count(*) FROM data GROUP BY 1')
+        found = self._query(f'SELECT "{column}", count(*) FROM data GROUP BY 1 LIMIT {limit or "NULL"}')
         return Distribution.of(found[0].combine_chunks().cast(type_of(kind)), found[1].combine_chunks())
 
     def distinct_keys(self, keys: Sequence[str], column: str) -> int:
@@ -86,10 +92,14 @@ class _SparkRows:
         self._frame = frame if rows is None else frame.where(rows)
         self.count = int(self._frame.count())
 
-    def distribution(self, column: str, kind: str) -> Distribution:
+    def has_values(self, column: str) -> bool:
+        return column not in dict(self.view["keys"])
+
+    def distribution(self, column: str, kind: str, limit: int | None = None) -> Distribution:
         source = find_inputs(self._frame.columns, self.view).get(column)
         values = self._frame.select(self._frame["`" + (source or column).replace("`", "``") + "`"].alias("value"))
-        found = values.groupBy("value").count().collect()
+        counts = values.groupBy("value").count()
+        found = counts.take(limit) if limit else counts.collect()
         if source:
             return _of_input(column, kind, dict(found))
         return Distribution.of(
