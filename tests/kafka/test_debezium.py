@@ -5,11 +5,11 @@ import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 
 import pytest
 
-from kafka_services.debezium import Debezium
+from kafka_services.debezium import JSON, Debezium
 from kafka_services.pipeline import Pipeline
 from kafka_services.postgres import postgres
 from kafka_services.tools import full
@@ -29,10 +29,10 @@ def debezium(database, broker, tmp_path):
     return Debezium(database, broker.address, tmp_path)
 
 
-def catch_up(database, *pipelines):
+def catch_up(database, *pipelines, table="prices"):
     """Inserts a marker row, and waits until it and all earlier changes are ingested."""
     marker = next(_markers)
-    database.run(f"insert into prices (product_id) values ({marker})")
+    database.run(f"insert into {table} (product_id) values ({marker})")
     for each in pipelines:
         each.wait("the marker", lambda each=each: marker in each.rows())
         each.drain()
@@ -220,6 +220,97 @@ def test_a_key_change_does_not_silently_drop_a_large_column(pipeline, database, 
         database.run("alter table prices replica identity full; update prices set price = price")
         catch_up(database, pipeline)
     assert pipeline.rows()[2] == {"price": 5, "notes": "x" * 9000}
+
+
+LARGE = {"embedding": [1.0] * 768, "weights": [2.0] * 600, "days": [date(2024, 2, 29)] * 600}
+LARGE_TYPES = {"embedding": "FixedArray<Float32, 768>", "weights": "Array<Float64>", "days": "Array<Date>"}
+
+
+def create_large_row(database, table, columns=""):
+    """PostgreSQL stores the arrays outside the row."""
+    database.run(f"""
+        create extension vector;
+        create table {table} (
+            product_id bigint primary key, price int, embedding vector(768), weights float8[], days date[] {columns}
+        );
+        alter table {table} alter weights set storage external, alter days set storage external;
+        insert into {table} values (
+            1, 5, array_fill(1, '{{768}}')::vector, array_fill(2, '{{600}}'), array_fill('2024-02-29'::date, '{{600}}')
+        )
+    """)
+
+
+def test_the_connector_of_the_guide_keeps_large_arrays_nulls_defaults_and_bytes(pipeline, database, debezium):
+    create_large_row(database, "stock", ", discount int default 10, photo bytea")
+    database.run("insert into stock (product_id, discount) values (2, null), (3, default)")
+    pipeline.topic = "db.public.stock"
+    pipeline.create(
+        format="debezium", features={"price": "Int32", "discount": "Int32", "photo": "Binary"} | LARGE_TYPES
+    )
+    pipeline.start()
+    with debezium.running_guide():
+        debezium.wait_for_streaming()
+        database.run("""
+            insert into stock (product_id, discount, photo) values (4, null, '\\xd76df8'), (5, default, null);
+            update stock set price = 6;
+            update stock set product_id = 6 where product_id = 1;
+            update stock set weights = null
+        """)
+        catch_up(database, pipeline, table="stock")
+    rows = {product: row for product, row in pipeline.rows().items() if product > 0}
+    assert rows == {
+        2: {"price": 6},
+        3: {"price": 6, "discount": 10},
+        4: {"price": 6, "photo": bytes.fromhex("d76df8")},
+        5: {"price": 6, "discount": 10},
+        6: {"price": 6, "discount": 10, "embedding": LARGE["embedding"], "days": LARGE["days"]},
+    }
+    assert pipeline.status()["dead_letters"] == 0
+
+
+def test_an_update_does_not_erase_large_arrays(pipeline, database, debezium):
+    create_large_row(database, "prices")
+    plain, days = (Pipeline(pipeline.store, pipeline.broker, pipeline.dir) for _ in range(2))
+    for each in (pipeline, plain):
+        each.create(format="debezium", features={"price": "Int32"} | LARGE_TYPES)
+    days.topic = pipeline.topic
+    days.define(format="debezium", features={"price": "Int32", "days": "Array<Date>"})
+    pipeline.start(sources=[pipeline.source, plain.source, days.source])
+    without_schemas = {"value.converter": JSON, "value.converter.schemas.enable": "false"}
+    with debezium.running({pipeline.topic: {}, plain.topic: without_schemas}):
+        debezium.wait_for_streaming(2)
+        database.run("update prices set price = 6")
+        catch_up(database, pipeline, plain, days)
+        assert days.rows()[1] == {"price": 6, "days": LARGE["days"]}
+        for each in (pipeline, plain):
+            assert each.rows()[1] == {"price": 5} | LARGE
+            [reason] = each.reasons().values()
+            assert "REPLICA IDENTITY to FULL, do not flatten the events, and update the row again" in reason
+        database.run("alter table prices replica identity full; update prices set price = price")
+        catch_up(database, pipeline, plain)
+    assert pipeline.rows()[1] == plain.rows()[1] == {"price": 6} | LARGE
+
+
+def test_a_null_is_not_stored_as_a_default_nor_hexadecimal_read_as_base64(pipeline, database, debezium):
+    database.run("create table prices (product_id bigint primary key, discount int default 10, photo bytea, price int)")
+    pipeline.create(format="debezium", features={"price": "Int32", "discount": "Int32", "photo": "Binary"})
+    pipeline.start()
+    with debezium.running({pipeline.topic: {"binary.handling.mode": "hex"}}):
+        debezium.wait_for_streaming()
+        database.run("insert into prices values (1, null, null, 5), (2, 20, '\\xdeadbeef', 5), (3, 20, null, 5)")
+        pipeline.wait("the last row", lambda: 3 in pipeline.rows())
+        pipeline.drain()
+        debezium.stop()
+    assert pipeline.rows() == {3: {"price": 5, "discount": 20}}
+    default, hexadecimal = pipeline.reasons().values()
+    assert "value.converter.replace.null.with.default to false" in default
+    assert "binary.handling.mode to bytes" in hexadecimal
+    remedy = {"value.converter": JSON, "value.converter.replace.null.with.default": "false", "snapshot.mode": "always"}
+    with debezium.running({pipeline.topic: remedy | {"binary.handling.mode": "bytes"}}):
+        debezium.wait_for_streaming()
+        catch_up(database, pipeline)
+    rows = pipeline.rows()
+    assert [rows[1], rows[2]] == [{"price": 5}, {"price": 5, "discount": 20, "photo": bytes.fromhex("deadbeef")}]
 
 
 def test_infinite_and_extreme_dates_in_every_encoding(pipeline, database, debezium):

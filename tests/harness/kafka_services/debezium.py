@@ -1,5 +1,6 @@
 """Debezium's PostgreSQL connector in a standalone Kafka Connect worker."""
 
+import re
 import subprocess
 import zlib
 from collections.abc import Iterator
@@ -8,11 +9,12 @@ from pathlib import Path
 from typing import Any
 
 from cluster import until
-from kafka_services.downloads import DOWNLOADS
+from kafka_services.downloads import DOWNLOADS, REPOSITORY
 from kafka_services.postgres import Postgres
 from ports import free_ports
 
 POM = Path(__file__).with_name("connect") / "pom.xml"
+GUIDE = REPOSITORY / "docs/guides/change-capture.md"
 JSON = "org.apache.kafka.connect.json.JsonConverter"
 
 
@@ -26,7 +28,19 @@ class Debezium:
     @contextmanager
     def running(self, connectors: dict[str, dict[str, str]]) -> Iterator[None]:
         """Takes further properties by connector name. The block ends with a crash."""
-        files = [self._worker(), *(self._connector(name, more) for name, more in connectors.items())]
+        with self._running([self._connector(name, more) for name, more in connectors.items()]):
+            yield
+
+    @contextmanager
+    def running_guide(self) -> Iterator[None]:
+        """Like `running`, with the guide's connector, which writes `public.stock` to the topic `db.public.stock`."""
+        [block] = re.findall(r"```properties\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+        with self._running([self._write("guide", self._connection(), block)]):
+            yield
+
+    @contextmanager
+    def _running(self, connector_files: list[str]) -> Iterator[None]:
+        files = [self._worker(), *connector_files]
         java = ["java", "-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{_jars()}/*"]
         with self.log.open("w") as log:
             command = [*java, "org.apache.kafka.connect.cli.ConnectStandalone", *files]
@@ -66,11 +80,9 @@ class Debezium:
     def _connector(self, name: str, more: dict[str, str]) -> str:
         properties = {
             **dict.fromkeys(["name", "topic.prefix", "slot.name", "publication.name"], name),
-            **dict.fromkeys(["database.user", "database.password", "database.dbname"], "postgres"),
+            **self._connection(),
             "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
             "plugin.name": "pgoutput",
-            "database.hostname": "127.0.0.1",
-            "database.port": self.database.port,
             "topic.creation.default.partitions": 1,
             "topic.creation.default.replication.factor": 1,
             "transforms": "route",
@@ -80,9 +92,14 @@ class Debezium:
         }
         return self._write(name, properties | more)
 
-    def _write(self, name: str, properties: dict[str, Any]) -> str:
+    def _connection(self) -> dict[str, Any]:
+        login = dict.fromkeys(["database.user", "database.password", "database.dbname"], "postgres")
+        return {**login, "database.hostname": "127.0.0.1", "database.port": self.database.port}
+
+    def _write(self, name: str, properties: dict[str, Any], start: str = "") -> str:
+        """`properties` override those in `start`."""
         file = self.dir / f"{name}.properties"
-        file.write_text("".join(f"{key}={value}\n" for key, value in properties.items()))
+        file.write_text(start + "".join(f"{key}={value}\n" for key, value in properties.items()))
         return str(file)
 
 

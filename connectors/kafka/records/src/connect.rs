@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use stoa_protocol::Unit;
 
 use crate::extreme_time;
-use crate::tape::{Datum, NodeId, Tape};
+use crate::tape::{Datum, Declared, NodeId, Tape};
 
 /// Schema nodes visited for one record. An array's schema is applied to each item, which is quadratic.
 const STEPS_MAX: usize = 1 << 23;
@@ -85,6 +85,14 @@ fn apply_schema(tape: &mut Tape, schema: NodeId, value: NodeId, steps: &mut usiz
     if *steps == 0 {
         return tape.set(value, Datum::Invalid("the Kafka Connect schema is too large for so many values"));
     }
+    let scale = || tape.text_field(tape.field(schema, "parameters")?, "scale")?.parse().ok();
+    let logical = tape.text_field(schema, "name").and_then(|name| Logical::named(name, scale()));
+    let is_collection = || logical.is_none() && matches!(tape.text_field(schema, "type"), Some("array" | "struct"));
+    match tape.datum(value) {
+        Datum::Null if is_collection() => tape.declare(value, Declared::NullCollection),
+        _ if is_default(tape, schema, value) => tape.declare(value, Declared::Default),
+        _ => {}
+    }
     let inner: Vec<(NodeId, NodeId)> = match (tape.text_field(schema, "type"), tape.datum(value)) {
         (Some("struct"), Datum::Object) => {
             // Sorted, because a linear search would be quadratic in a wide table.
@@ -108,8 +116,20 @@ fn apply_schema(tape: &mut Tape, schema: NodeId, value: NodeId, steps: &mut usiz
     for (schema, value) in inner {
         apply_schema(tape, schema, value, steps);
     }
-    let scale = || tape.text_field(tape.field(schema, "parameters")?, "scale")?.parse().ok();
-    if let Some(logical) = tape.text_field(schema, "name").and_then(|name| Logical::named(name, scale())) {
+    if let Some(logical) = logical {
         logical.apply(tape, value);
     }
+}
+
+/// Whether a value is the default of a nullable field. The converter spells both in the same way.
+fn is_default(tape: &Tape, schema: NodeId, value: NodeId) -> bool {
+    let Some(default) = tape.field(schema, "default") else { return false };
+    let is_equal = match (tape.datum(default), tape.datum(value)) {
+        (Datum::Text(one), Datum::Text(other)) | (Datum::Number(one), Datum::Number(other)) => {
+            tape.text(one) == tape.text(other)
+        }
+        (Datum::Null, _) => false,
+        (one, other) => one == other,
+    };
+    is_equal && tape.field(schema, "optional").is_some_and(|optional| tape.datum(optional) == Datum::Bool(true))
 }

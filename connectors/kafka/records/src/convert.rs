@@ -95,9 +95,13 @@ impl Target {
         match self.dialect {
             _ if is_uuid => self.parse(&text.replace('-', "")),
             Dialect::Plain => self.parse(text).map_err(|why| format!("{why}; expected hexadecimal digits")),
-            Dialect::Debezium => BASE64.decode(text).map(Value::Binary).map_err(|_| {
-                format!("{} is not base64; set the connector's binary.handling.mode to bytes", shown(text))
-            }),
+            Dialect::Debezium => match BASE64.decode(text) {
+                Ok(_) if is_hexadecimal(text) => {
+                    Err(format!("{} could be hexadecimal or base64{BYTES_HINT}", shown(text)))
+                }
+                Ok(bytes) => Ok(Value::Binary(bytes)),
+                Err(_) => Err(format!("{} is not base64{BYTES_HINT}", shown(text))),
+            },
         }
     }
 
@@ -232,6 +236,15 @@ impl Target {
 
 const DECIMAL_HINT: &str = "; if it is a decimal in base64, set the connector's decimal.handling.mode to string, or \
                             enable schemas in its converter";
+
+const BYTES_HINT: &str = "; set the connector's binary.handling.mode to bytes, enable schemas in its converter, and take \
+                          a snapshot";
+
+/// Encoders write all letters in the same case.
+fn is_hexadecimal(text: &str) -> bool {
+    let has_only = |digits: &str| text.chars().all(|digit| digits.contains(digit));
+    !text.is_empty() && (has_only("0123456789abcdef") || has_only("0123456789ABCDEF"))
+}
 
 /// The integer that a number is exactly.
 #[inline]

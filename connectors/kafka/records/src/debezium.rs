@@ -1,7 +1,10 @@
 //! Debezium's change events, with their envelope or flattened by `ExtractNewRecordState`.
 
+mod substitutes;
+
 use stoa_protocol::Unit;
 
+pub use self::substitutes::invalidate_substitutes;
 use crate::change::Change;
 use crate::render::shown;
 use crate::tape::{Datum, NodeId, Tape};
@@ -78,9 +81,13 @@ pub fn is_placeholder(tape: &Tape, id: NodeId) -> bool {
         Datum::Object => tape.field(id, PLACEHOLDER).is_some(),
         Datum::Array => {
             let is_uuid = |id| matches!(tape.datum(id), Datum::Text(text) if tape.text(text) == PLACEHOLDER_UUID);
-            let bytes = PLACEHOLDER.bytes().map(|byte| Datum::Int(byte.into()));
+            let number = |item| match tape.datum(item) {
+                Datum::Int(number) => Some(number),
+                Datum::Date(days) => Some(days.into()),
+                _ => None,
+            };
             tape.children(id).next().is_some_and(|first| is_text(first) || is_uuid(first))
-                || tape.children(id).map(|item| tape.datum(item)).eq(bytes)
+                || tape.children(id).map(number).eq(PLACEHOLDER.bytes().map(|byte| Some(byte.into())))
         }
         _ => is_text(id),
     }

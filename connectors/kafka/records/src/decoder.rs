@@ -164,6 +164,10 @@ impl Decoder {
             before,
             tally,
         };
+        if let Some(event) = value.filter(|_| is_debezium) {
+            let array_columns = |parts: &Parts<'_>| shaper.array_columns(self.array.as_ref(), parts);
+            debezium::invalidate_substitutes(&mut parts, event, change, array_columns)?;
+        }
         let (node, time_us) = match change {
             Change::Skip(reason) => return rows.skip(reason),
             Change::Upsert { row: node, time_us } => {

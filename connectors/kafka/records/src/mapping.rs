@@ -1,7 +1,7 @@
 //! Builds rows from the parts of a record, and checks that the store will accept them.
 
 use stoa_files::ROW_BYTES_MAX;
-use stoa_protocol::field_path::PathRoot;
+use stoa_protocol::field_path::{PathRoot, PathStep};
 use stoa_protocol::key::encode_key;
 use stoa_protocol::limits::{EVENT_FUTURE_US_MAX, VALUE_BYTES_MAX};
 use stoa_protocol::source::{RecordFormat, SourceDefinition};
@@ -81,6 +81,22 @@ impl Mapping {
             .fields(key)
             .filter(|field| !parts.tape.name(*field).starts_with("__dbz__"))
             .all(|field| self.columns.keys.iter().any(|of| parts.key_field(key, of) == Ok(field)))
+    }
+
+    /// The fields of the row that fill an array feature, or from which a path takes an item.
+    pub fn array_columns(&mut self, parts: &Parts<'_>) -> Vec<NodeId> {
+        self.matcher.scan(parts);
+        let array_column = |(_, column): &(u16, Column)| {
+            let is_array = matches!(column.target.ty, FeatureType::Array(_) | FeatureType::FixedArray { .. });
+            match &column.origin {
+                Origin::Name(slot) if is_array => self.matcher.found(parts.tape, *slot).ok()?,
+                Origin::Path { path, .. } if is_array || matches!(path.steps.get(1), Some(PathStep::Index(_))) => {
+                    parts.column_of(path)
+                }
+                _ => None,
+            }
+        };
+        self.columns.features.iter().filter_map(array_column).collect()
     }
 
     /// `time_us` is the event time if the source has no column for it, before the record's timestamp.

@@ -84,6 +84,11 @@ impl Parts<'_> {
         Ok(datum.map(|datum| self.tape.push_root(datum)).transpose()?)
     }
 
+    /// The field of the row in which a path starts.
+    pub fn column_of(&self, path: &FieldPath) -> Option<NodeId> {
+        self.tape.follow(self.row.filter(|_| path.root == PathRoot::Value)?, path.steps.get(..1)?)
+    }
+
     /// The record's key, if it is an object.
     pub fn key_fields(&mut self) -> Result<Option<NodeId>, Failure> {
         match self.key(None) {

@@ -11,7 +11,7 @@ use crate::formula::PLACEHOLDER;
 use crate::mapping::Mapping;
 use crate::parts::{Element, Knowledge, Parts};
 use crate::tally::{Counter, Tally};
-use crate::tape::Datum;
+use crate::tape::{Datum, NodeId};
 use crate::{Action, Failure, Row, Rows, render};
 
 /// The memory of all rows of a record, each of which can repeat a long value of the parent.
@@ -74,6 +74,13 @@ impl Shaper {
         self.mapping.reads(root) || self.marker.as_ref().is_some_and(|(path, _)| path.root == root)
     }
 
+    /// The fields of the row that the source reads as arrays.
+    pub fn array_columns(&mut self, exploded: Option<&Array>, parts: &Parts<'_>) -> Vec<NodeId> {
+        let mut columns = self.mapping.array_columns(parts);
+        columns.extend(exploded.and_then(|array| parts.column_of(&array.path)));
+        columns
+    }
+
     /// One unusable element fails the whole record, so that replaying it later counts no element twice.
     pub fn explode<'a>(
         &mut self,
@@ -98,6 +105,7 @@ impl Shaper {
         parts.tally.note(*counter, datum != Datum::Absent);
         match (datum, elements.len()) {
             _ if is_omitted => return Err(format!("explode: {PLACEHOLDER}").into()),
+            (Datum::Invalid(why), _) => return Err(format!("explode: {why}").into()),
             (Datum::Absent | Datum::Null | Datum::Array, 0) => return rows.skip("the array is empty, null or missing"),
             (_, 0) => return Err(format!("explode: {text} is not an array").into()),
             (_, 1..=ELEMENTS_MAX) => {}
@@ -196,6 +204,7 @@ impl Shaper {
         let Some((path, equals)) = &self.marker else { return Ok(false) };
         let Some(node) = parts.follow(path, FeatureType::String)? else { return Ok(false) };
         Ok(match parts.tape.datum(node) {
+            Datum::Invalid(why) => return Err(format!("the delete marker: {why}").into()),
             Datum::Null => equals == "null",
             Datum::Bool(value) => equals.eq_ignore_ascii_case(if value { "true" } else { "false" }),
             Datum::Enum { number, .. } if equals.parse() == Ok(number) => true,

@@ -73,10 +73,25 @@ pub enum Datum {
     Invalid(&'static str),
 }
 
+/// What a schema says about a field, beyond the type of its value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Declared {
+    Nothing,
+    /// The field is nullable, and its value is its default.
+    Default,
+    /// The field is an array or a struct, and has no value. In Protobuf, that is an empty repeated field.
+    NullCollection,
+    /// A Protobuf field that can be unset.
+    Presence,
+    /// A Protobuf field that has its zero value if it is not set.
+    NoPresence,
+}
+
 #[derive(Debug, Clone, Copy)]
 struct Node {
     name: Span,
     datum: Datum,
+    declared: Declared,
     /// The node after its last descendant.
     end: u32,
 }
@@ -125,7 +140,7 @@ impl Tape {
         if id >= NODES_MAX || self.text.len() + self.bytes.len() > BYTES_MAX {
             return Err("it decodes to more than 524,288 values or 16 MiB");
         }
-        self.nodes.push(Node { name, datum, end: id as u32 + 1 });
+        self.nodes.push(Node { name, datum, declared: Declared::Nothing, end: id as u32 + 1 });
         Ok(id)
     }
 
@@ -157,6 +172,14 @@ impl Tape {
 
     pub fn set(&mut self, id: NodeId, datum: Datum) {
         self.nodes[id].datum = datum;
+    }
+
+    pub fn declare(&mut self, id: NodeId, declared: Declared) {
+        self.nodes[id].declared = declared;
+    }
+
+    pub fn declared(&self, id: NodeId) -> Declared {
+        self.nodes[id].declared
     }
 
     #[inline]
@@ -243,10 +266,10 @@ impl Tape {
         }
     }
 
-    /// Follows a path. Everything inside a null is null.
+    /// Follows a path. Everything inside a null is null, and everything inside an invalid value is invalid.
     pub fn follow(&self, from: NodeId, steps: &[PathStep]) -> Option<NodeId> {
         steps.iter().try_fold(from, |id, step| match (self.datum(id), step) {
-            (Datum::Null | Datum::Absent, _) => Some(id),
+            (Datum::Null | Datum::Absent | Datum::Invalid(_), _) => Some(id),
             (Datum::Object, PathStep::Field(name)) => self.field(id, name),
             (Datum::Array, PathStep::Index(index)) => self.children(id).nth(*index),
             _ => None,

@@ -1,8 +1,10 @@
 //! Avro's binary encoding.
 
+use serde_json::Value as Json;
+
 use super::schema::{AvroSchema, Field, Kind, TypeId};
 use crate::cursor::Cursor;
-use crate::tape::{DEPTH_MAX, Datum, NodeId, Span, Tape};
+use crate::tape::{DEPTH_MAX, Datum, Declared, NodeId, Span, Tape};
 
 /// How the writer's schema may differ from the one that is used to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,7 +120,15 @@ impl Reader<'_> {
     #[inline]
     fn field(&mut self, field: &Field, depth: usize) -> Read<()> {
         let name = self.tape.add_text(&field.name);
+        let start = self.input;
         let id = self.value(field.ty, name, depth)?;
+        if field.is_collection && self.tape.datum(id) == Datum::Null {
+            self.tape.declare(id, Declared::NullCollection);
+        } else if let Some((branch, default)) = &field.default
+            && is_default(start, &self.schema.types[*branch].kind, default)?
+        {
+            self.tape.declare(id, Declared::Default);
+        }
         for alias in &field.aliases {
             let alias = self.tape.add_text(alias);
             self.tape.push(alias, Datum::Alias(id))?;
@@ -133,4 +143,21 @@ impl Reader<'_> {
     fn choice<'c, T>(&mut self, choices: &'c [T]) -> Option<&'c T> {
         choices.get(usize::try_from(self.input.zigzag().ok()?).ok()?)
     }
+}
+
+/// Whether the input starts with a union's default, which belongs to its first branch. Only scalars are compared.
+fn is_default(mut input: Cursor<'_>, first_branch: &Kind, default: &Json) -> Read<bool> {
+    if input.zigzag()? != 0 {
+        return Ok(false);
+    }
+    Ok(match (first_branch, default) {
+        (Kind::Boolean, Json::Bool(default)) => input.array()? == [u8::from(*default)],
+        (Kind::Integer, _) => Some(input.zigzag()?) == default.as_i64(),
+        (Kind::Float, _) => Some(f32::from_le_bytes(input.array()?)) == default.as_f64().map(|wide| wide as f32),
+        (Kind::Double, _) => Some(f64::from_le_bytes(input.array()?)) == default.as_f64(),
+        (Kind::String, Json::String(default)) => input.sized()? == default.as_bytes(),
+        // A schema has one character for each byte.
+        (Kind::Bytes, Json::String(default)) => input.sized()?.iter().map(|byte| char::from(*byte)).eq(default.chars()),
+        _ => false,
+    })
 }

@@ -51,6 +51,10 @@ pub(super) struct Field {
     pub name: String,
     pub aliases: Vec<String>,
     pub ty: TypeId,
+    /// The default of a nullable field, unless it is null, with the type of the union's first branch.
+    pub default: Option<(TypeId, Json)>,
+    /// Whether it is a nullable array or record, and has no logical type.
+    pub is_collection: bool,
 }
 
 impl AvroSchema {
@@ -141,17 +145,34 @@ impl Parser {
             "enum" => Kind::Enum(strings(&json["symbols"]).ok_or_else(|| lacks("symbols"))?),
             _ => {
                 let namespace = name.rsplit_once('.').map_or("", |(namespace, _)| namespace);
-                let fields = json["fields"].as_array().ok_or_else(|| lacks("fields"))?.iter().map(|field| {
-                    Ok(Field {
-                        name: field["name"].as_str().ok_or_else(|| lacks("fields"))?.to_owned(),
-                        aliases: strings(&field["aliases"]).unwrap_or_default(),
-                        ty: self.parse(&field["type"], namespace)?,
-                    })
-                });
+                let fields =
+                    json["fields"].as_array().ok_or_else(|| lacks("fields"))?.iter().map(|field| {
+                        self.field(field["name"].as_str().ok_or_else(|| lacks("fields"))?, field, namespace)
+                    });
                 Kind::Record(fields.collect::<Result<_, String>>()?)
             }
         };
         Ok(id)
+    }
+
+    fn field(&mut self, name: &str, json: &Json, namespace: &str) -> Result<Field, String> {
+        let ty = self.parse(&json["type"], namespace)?;
+        let is_null = |branch: &TypeId| matches!(self.types[*branch].kind, Kind::Null);
+        let branches = match &self.types[ty].kind {
+            Kind::Union(branches) if branches.iter().any(is_null) => branches.as_slice(),
+            _ => &[],
+        };
+        let is_collection = |branch: &TypeId| {
+            matches!(self.types[*branch], Type { kind: Kind::Array(_) | Kind::Record(_), logical: None, .. })
+        };
+        let default = Some(json["default"].clone()).filter(|default| !default.is_null());
+        Ok(Field {
+            name: name.to_owned(),
+            aliases: strings(&json["aliases"]).unwrap_or_default(),
+            ty,
+            default: branches.first().copied().zip(default),
+            is_collection: branches.iter().any(is_collection),
+        })
     }
 
     fn add(&mut self, kind: Kind, logical: Option<Logical>, name: &str) -> TypeId {

@@ -4,7 +4,7 @@ use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescri
 use stoa_protocol::calendar::day_of;
 
 use crate::connect::Logical;
-use crate::tape::{Datum, NodeId, Span, Tape};
+use crate::tape::{Datum, Declared, NodeId, Span, Tape};
 
 /// Bytes of a message. Decoding can take a hundred times as much memory.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
@@ -68,11 +68,18 @@ fn fields(decoded: &DynamicMessage, name: Span, tape: &mut Tape) -> Written {
     tape.name_type(descriptor.full_name());
     for field in descriptor.fields() {
         let name = tape.add_text(field.name());
-        if field.supports_presence() && !decoded.has_field(&field) {
-            tape.push(name, Datum::Absent)?;
+        let has_presence = field.supports_presence();
+        let node = if has_presence && !decoded.has_field(&field) {
+            tape.push(name, Datum::Absent)?
         } else {
-            value(&decoded.get_field(&field), &field, name, tape)?;
-        }
+            value(&decoded.get_field(&field), &field, name, tape)?
+        };
+        let declared = match tape.datum(node) {
+            _ if has_presence => Declared::Presence,
+            Datum::Array if tape.size(node) == 1 => Declared::NullCollection,
+            _ => Declared::NoPresence,
+        };
+        tape.declare(node, declared);
     }
     tape.close(id);
     Ok(id)

@@ -13,5 +13,6 @@ mod mutations;
 mod protobuf;
 mod registry;
 mod shapes;
+mod substitutes;
 mod support;
 mod values;
