@@ -1,6 +1,7 @@
 """What producers and administrators do to topics."""
 
 import random
+import re
 
 import pytest
 
@@ -141,6 +142,29 @@ def test_offsets_lost_to_retention_stop_the_source_until_it_is_rewound(pipeline)
     pipeline.control("rewind", "--to", "earliest")
     pipeline.drain()
     assert set(pipeline.rows()) == {0, 1, 3, 4}
+
+
+@pytest.mark.parametrize("start", ["latest", "2020-01-01T00:00:00Z"])
+def test_a_source_of_aggregates_continues_after_retention_without_records_from_before_its_start(pipeline, start):
+    def send(partition, *products, **more):
+        pipeline.send(*(Record(price(product), partition=partition, **more) for product in products))
+
+    count = {"name": "events", "function": "count", "window": "lifetime"}
+    pipeline.create(2, group={"aggregates": [count]}, start=start)
+    send(1, 9, timestamp=1_000)
+    pipeline.ingest()
+    send(0, 0)
+    send(1, 1)
+    pipeline.drain()
+    pipeline.workers[0].stop()
+    send(0, 2, 3)
+    send(1, 1)
+    pipeline.broker.delete_records(pipeline.topic, before=2)
+    pipeline.start()
+    [to] = re.findall("rewind the source to `(.*?)`", pipeline.reach("stopped", "retention")["problem"])
+    pipeline.control("rewind", "--to", to)
+    pipeline.drain()
+    assert {product: row["events"] for product, row in pipeline.rows().items()} == {0: 1, 1: 2, 3: 1}
 
 
 def test_retention_up_to_the_checkpoint_loses_nothing(pipeline):

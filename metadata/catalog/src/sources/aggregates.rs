@@ -62,14 +62,22 @@ impl Catalog {
         Ok(())
     }
 
-    /// Checks a rewind. Each key skips all records before the last one that it has counted. A rewind is therefore
-    /// correct only if it repeats records that the source has already read, which a stopped source may need to do.
+    /// Checks a rewind, and returns where it leads. Each key skips all records before the last one that it has counted.
+    /// A rewind is therefore correct only if it repeats records that the source has already read, which a stopped source
+    /// may need to do. So for aggregates, `earliest` does not go back before the source's start.
+    ///
+    /// `read_until_us` is the time up to which the source has read every Kafka partition, if it has checkpoints.
     ///
     /// # Errors
     /// [`ErrorCode::Conflict`] if the source feeds aggregates and the rewind could miscount events.
-    pub fn check_rewind(&self, source: &KnownSource, to: StartPosition) -> Result<(), ErrorBody> {
+    pub fn resolve_rewind(
+        &self,
+        source: &KnownSource,
+        to: StartPosition,
+        read_until_us: Option<i64>,
+    ) -> Result<StartPosition, ErrorBody> {
         if !self.group(source.group).is_some_and(|known| known.group.has_aggregates()) {
-            return Ok(());
+            return Ok(to);
         }
         let why = match (&source.stopped, source.definition.start, to) {
             (None, ..) => "it can be rewound only after it has stopped. To count again, run `stoa rebuild`",
@@ -77,8 +85,13 @@ impl Catalog {
                 "it would take the recreated topic's records for repeats. Set its `stream` to another name instead"
             }
             (_, StartPosition::Time(start), StartPosition::Time(to)) if to < start => BEFORE_START,
-            (_, StartPosition::Time(_) | StartPosition::Latest, StartPosition::Earliest) => BEFORE_START,
-            _ => return Ok(()),
+            (_, start @ StartPosition::Time(_), StartPosition::Earliest) => return Ok(start),
+            // The time at which such a source started is not recorded.
+            (_, StartPosition::Latest, StartPosition::Earliest) => match read_until_us {
+                Some(time_us) => return Ok(StartPosition::Time(time_us)),
+                None => BEFORE_START,
+            },
+            _ => return Ok(to),
         };
         reject(ErrorCode::Conflict, format!("source {} feeds aggregates, so {why}", source.definition.full_name()))
     }

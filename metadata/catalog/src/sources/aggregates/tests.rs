@@ -51,11 +51,14 @@ fn a_stopped_source_can_be_rewound_as_far_as_its_start() {
     let (catalog, group) = catalog();
     let (Subject::Group(name), start) = (subject_of(&group), StartPosition::Time(5)) else { unreachable!() };
     let definition = SourceDefinition { start, ..SourceDefinition::new("s", "t", RecordFormat::Json, name) };
-    let source =
+    let mut source =
         KnownSource { definition, group: group.id, epoch: 1, start, paused: false, stopped: Some("lost".into()) };
-    let is_allowed =
-        [start, StartPosition::Time(4), StartPosition::Earliest].map(|to| catalog.check_rewind(&source, to).is_ok());
-    assert_eq!(is_allowed, [true, false, false]);
+    let rewinds = [start, StartPosition::Time(4), StartPosition::Earliest];
+    assert_eq!(rewinds.map(|to| catalog.resolve_rewind(&source, to, Some(9)).ok()), [Some(start), None, Some(start)]);
+
+    source.definition.start = StartPosition::Latest;
+    let earliest = |read_until_us| catalog.resolve_rewind(&source, StartPosition::Earliest, read_until_us).ok();
+    assert_eq!((earliest(Some(9)), earliest(None)), (Some(StartPosition::Time(9)), None));
 }
 
 #[test]
