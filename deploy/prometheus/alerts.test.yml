@@ -85,7 +85,7 @@ tests:
           - exp_labels: {severity: warning, job: stoa, instance: ill}
             exp_annotations:
               summary: Replicas on ill have failed, are catching up, or cannot reach their peers.
-              description: Check `stoa node list` for the cause. Drain the node if its replicas keep failing.
+              description: Check `stoa node list` for the cause. If its replicas keep failing, replace its disk.
               runbook: docs/operations/runbook.md#stoareplicastroubled
 
   - interval: 1m

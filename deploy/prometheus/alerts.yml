@@ -119,7 +119,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Replicas on {{ $labels.instance }} have failed, are catching up, or cannot reach their peers."
-          description: Check `stoa node list` for the cause. Drain the node if its replicas keep failing.
+          description: Check `stoa node list` for the cause. If its replicas keep failing, replace its disk.
           runbook: docs/operations/runbook.md#stoareplicastroubled
 
       - alert: StoaReplicationLags
