@@ -45,6 +45,16 @@ def frozen(client: stoa.LocalClient) -> Iterator[Callable[[], None]]:
         os.kill(process, signal.SIGCONT)
 
 
+@contextmanager
+def local_cluster(directory: str | Path) -> Iterator[stoa.LocalClient]:
+    """Runs a local cluster and its archiver until the block ends."""
+    client = stoa.local(directory)
+    try:
+        yield client
+    finally:
+        client.stop()
+
+
 def another(client: stoa.Client) -> stoa.Client:
     """A second connection, for changes that the first must find out about by itself."""
     return stoa.connect(client.seeds, certs=client.certs)

@@ -1,8 +1,6 @@
 """The cluster, history, named training set and backup that release ff41a94d wrote. See tests/fixtures/README.md."""
 
 import tarfile
-from collections.abc import Iterator
-from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -11,7 +9,7 @@ import pyarrow as pa
 import pytest
 
 import stoa
-from support import command
+from support import command, local_cluster
 
 FIXTURE = Path(__file__).resolve().parents[2] / "tests/fixtures/ff41a94d.tar.zst"
 START = datetime(2027, 1, 1, tzinfo=UTC)
@@ -41,16 +39,6 @@ def unpacked(here: Path) -> None:
         archive.extractall(here, filter="data")
 
 
-@contextmanager
-def running(directory: str) -> Iterator[stoa.LocalClient]:
-    """Runs a local cluster and its archiver. No other test file uses the addresses of the fixture's cluster."""
-    client = stoa.local(directory)
-    try:
-        yield client
-    finally:
-        client.stop()
-
-
 def check_online(client: stoa.Client, prices: list[Any]) -> None:
     # Every item, and then every buyer's row for every brand.
     pairs = [(item, item % BUYERS) for item in range(ITEMS)]
@@ -74,7 +62,6 @@ def check_history(client: stoa.Client) -> None:
 
 
 def check_named_set(client: stoa.Client) -> None:
-    # The cluster records the set's absolute location on the machine that wrote the fixture.
     found = client.training_set("fourth/first").to_arrow()
     assert found["item_id"].to_pylist() == list(range(ITEMS))
     # The labels predate the replacement, so they still find the items that it removed.
@@ -85,14 +72,11 @@ def check_named_set(client: stoa.Client) -> None:
 
 
 def test_the_cluster_keeps_its_rows_history_and_previous_generation() -> None:
-    with running("stoa-data") as client:
+    with local_cluster("stoa-data") as client:
         check_named_set(client)
         check_online(client, CURRENT_PRICES)
         items = client.group("fourth/items@1")
         assert [(load.mode, load.counts["written"]) for load in items.loads()] == [("replace", 150)]
-
-        # After a flush, the archiver has reported the table's new location.
-        items.history.flush()
         check_history(client)
 
         assert items.rollback("previous").rows == ITEMS
@@ -100,6 +84,6 @@ def test_the_cluster_keeps_its_rows_history_and_previous_generation() -> None:
 
 
 def test_the_backup_restores_rows_and_training_sets() -> None:
-    with running("empty") as client:
+    with local_cluster("empty") as client:
         command(client, "restore", "backup")
         check_online(client, CURRENT_PRICES)

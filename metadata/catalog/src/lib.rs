@@ -47,6 +47,7 @@ pub use query::search::SearchIndex;
 pub use records::erasure_log::{ErasureLog, ErasureProgress, ErasureRecord, KnownTable};
 pub use records::erasures::{ErasureList, Erasures};
 pub use records::loads::LoadRecords;
+pub use records::relocation::Relocation;
 pub use records::training::Records;
 pub use shared_limit::{CATALOG_ITEMS_MAX, SharedLimit};
 pub use sources::progress::SourceProgress;

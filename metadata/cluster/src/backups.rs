@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use stoa_catalog::Relocation;
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::backup::{BackupCommand, BackupDestinations, RestoreCatalog};
 use stoa_protocol::catalog::Definition;
@@ -57,6 +58,13 @@ impl ClusterMetadata {
         known.locations.truncate(DESTINATIONS_MAX);
         self.fields.set(DESTINATIONS, Some(&known));
         Ok(())
+    }
+
+    pub(crate) fn relocate_backup_destinations(&mut self, relocation: &Relocation) {
+        let (mut known, mut seen) = (self.backup_destinations(), BTreeSet::new());
+        let relocated = known.locations.iter().filter_map(|location| relocation.path(location));
+        known.locations = relocated.map(str::to_owned).filter(|location| seen.insert(location.clone())).collect();
+        self.fields.set(DESTINATIONS, Some(&known));
     }
 
     /// Whether a feature group lacks rows because it is being restored in place.

@@ -1,5 +1,6 @@
 //! What the metadata leader has done at each destination of the [external record](stoa_protocol::external_record).
 
+use stoa_catalog::Relocation;
 use stoa_protocol::MapVersion;
 use stoa_protocol::tagged::Tag;
 
@@ -66,6 +67,16 @@ impl ClusterMetadata {
         known.all.push(destination.clone());
         known.all.sort_by(|a, b| a.location.cmp(&b.location));
         self.fields.set(RECORD_DESTINATIONS, Some(&known));
+    }
+
+    pub(crate) fn relocate_record_destinations(&mut self, relocation: &Relocation) {
+        let relocate = |destination: RecordDestination| {
+            Some(RecordDestination { location: relocation.path(&destination.location)?.to_owned(), ..destination })
+        };
+        let mut all = Vec::from_iter(self.record_destinations().all.into_iter().filter_map(relocate));
+        all.sort_by(|a, b| a.location.cmp(&b.location));
+        all.dedup_by(|a, b| a.location == b.location);
+        self.fields.set(RECORD_DESTINATIONS, Some(&RecordDestinations { all }));
     }
 
     fn record_destinations(&self) -> RecordDestinations {

@@ -33,6 +33,7 @@ pub mod purges;
 mod rebuilds;
 pub mod records;
 pub mod recovery;
+mod relocation;
 pub mod repartitions;
 mod restore_steps;
 mod shares;

@@ -205,6 +205,10 @@ impl ClusterMetadata {
                 self.set_record_destination(configured.as_deref(), destination);
                 Ok(Vec::new())
             }
+            MetadataCommand::Relocate(relocation) => {
+                self.relocate(relocation);
+                Ok(Vec::new())
+            }
             MetadataCommand::Failover(command) => self.failover(command).map(|()| Vec::new()),
             MetadataCommand::CheckMember(check) => {
                 self.record_member_check(check);

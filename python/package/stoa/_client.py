@@ -12,13 +12,14 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 from . import _catalog, _erasure, _native, _program
 from ._buffer import close_buffers
 from ._catalog import Definitions
+from ._dev_directory import DEV_DIRECTORY, dev_cluster_settings, wait_for_dev_cluster
 from ._group import Group
 from ._imports import importing
 from ._link import Link
 from ._log import Log
 from ._progress import Progress
 from ._reports import Applied, ErasureStatus, Plan, Receipt
-from ._settings import DEV_DIRECTORY, Settings, dev_cluster_settings
+from ._settings import Settings
 from ._view import View
 from .definitions import FeatureGroup, FeatureView
 from .errors import InvalidInput
@@ -45,9 +46,11 @@ def connect(
     cluster allows it. Omitted arguments default to STOA_SEEDS, STOA_CERTS and so on, then to the `stoa dev` cluster in
     the current directory.
     """
-    certs = certs or os.getenv("STOA_CERTS")
+    certs, seeds = certs or os.getenv("STOA_CERTS"), seeds or os.getenv("STOA_SEEDS")
+    if not (certs or seeds):
+        wait_for_dev_cluster(Path(DEV_DIRECTORY))
     defaults = (None if certs else dev_cluster_settings(Path(DEV_DIRECTORY))) or Settings([], "certs")
-    seeds = seeds or os.getenv("STOA_SEEDS") or defaults.seeds
+    seeds = seeds or defaults.seeds
     if not seeds:
         raise InvalidInput("no cluster specified: pass seeds, set STOA_SEEDS, or start one with stoa.local()")
     if api_key is None and token is None:

@@ -10,18 +10,18 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 from typing import IO
 
 from ._buffer import close_all_buffers
 from ._client import Client
+from ._dev_directory import DEV_DIRECTORY, dev_cluster_settings, has_running_node, is_locked, locked
 from ._os import exit_pipe
 from ._program import PROGRAM
-from ._settings import DEV_DIRECTORY, dev_cluster_settings
 from .errors import InvalidInput, StoaError, Unavailable
 
 HISTORY_DIRECTORY = "stoa-history"
@@ -54,7 +54,7 @@ def local(
     """
     cluster_dir = Path(directory).expanduser().resolve()
     cluster_dir.mkdir(parents=True, exist_ok=True)
-    with _locked(cluster_dir, fcntl.LOCK_EX):
+    with locked(cluster_dir, fcntl.LOCK_EX):
         lacks_worker = brokers is not None and brokers != _read_ready_file(cluster_dir).get("brokers")
         if (keep or fresh or lacks_worker) and (own := _tied.pop((os.getpid(), cluster_dir), None)):
             _terminate(own)
@@ -72,7 +72,7 @@ def local(
                 f"the cluster in {cluster_dir} is running without a Kafka worker for {brokers}; "
                 "stop() it to use these brokers"
             )
-        _wait((cluster_dir / "certs" / "client-admin.pem").exists, f"the cluster in {cluster_dir} has no certificates")
+        _wait(lambda: _is_ready(cluster_dir), f"the cluster in {cluster_dir} is not ready")
         client = LocalClient(cluster_dir)
         _attach_archiver(cluster_dir)
         return client
@@ -97,7 +97,7 @@ class LocalClient(Client):
             self._stop_cluster()
 
     def _stop_cluster(self) -> None:
-        with _locked(self.directory, fcntl.LOCK_EX):
+        with locked(self.directory, fcntl.LOCK_EX):
             if _is_running(self.directory):
                 with suppress(ProcessLookupError):
                     os.kill(int((self.directory / "lock").read_text()), signal.SIGTERM)
@@ -217,25 +217,12 @@ def _terminate_all() -> None:
 
 
 def _is_running(cluster_dir: Path, lock: str = "lock") -> bool:
-    try:
-        with _locked(cluster_dir / lock, fcntl.LOCK_SH | fcntl.LOCK_NB):
-            return False
-    except FileNotFoundError:
-        return False
-    except BlockingIOError:
-        return True
+    return is_locked(cluster_dir / lock)
 
 
-@contextmanager
-def _locked(path: Path, how: int) -> Iterator[None]:
-    file = os.open(path, os.O_RDONLY)
-    try:
-        fcntl.flock(file, how)
-        yield
-    finally:
-        # Closing would not release the lock if another thread has forked meanwhile, because the child shares the file.
-        fcntl.flock(file, fcntl.LOCK_UN)
-        os.close(file)
+def _is_ready(cluster_dir: Path) -> bool:
+    """The file alone may be left from the previous run, or from the original of a copy."""
+    return has_running_node(cluster_dir) and (cluster_dir / _READY).exists()
 
 
 def _wait(is_done: Callable[[], bool], otherwise: str) -> None:

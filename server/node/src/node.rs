@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use prometheus::proto::MetricFamily;
+use stoa_catalog::Relocation;
 use stoa_cluster::federation::AgentReport;
 use stoa_env::trace::SpanSink;
 use stoa_env::transport::{ReadClass, ReadSource};
@@ -463,6 +464,26 @@ impl<D: Disk, T: Transport> Node<D, T> {
     pub async fn pending_erasures(&self) -> Option<(ClusterMetadata, i64)> {
         compiled_here!(self, |services| -> Option<(ClusterMetadata, i64)> {
             services.maintenance.erasure.pending_erasures().await
+        })
+    }
+
+    /// The metadata with every committed change, including the records that other nodes have no copy of.
+    ///
+    /// # Errors
+    /// This node is not the metadata leader, or has no quorum.
+    pub async fn committed_metadata(&self) -> Result<ClusterMetadata, ErrorBody> {
+        compiled_here!(self, |services| -> Result<ClusterMetadata, ErrorBody> {
+            services.metadata.committed_metadata().await
+        })
+    }
+
+    /// Changes the paths in the metadata. This is for development clusters, whose nodes all run this release.
+    ///
+    /// # Errors
+    /// This node is not the metadata leader, or has no quorum.
+    pub async fn relocate(&self, relocation: Relocation) -> Result<(), ErrorBody> {
+        compiled_here!(self, |services, relocation: Relocation| -> Result<(), ErrorBody> {
+            services.metadata.relocate(relocation).await
         })
     }
 

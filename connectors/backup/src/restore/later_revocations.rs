@@ -52,7 +52,8 @@ impl LaterRevocations {
         manifest: &Manifest,
     ) -> Result<(), Error> {
         let is_own = self.is_complete && manifest.cluster == client.map().cluster && manifest.project.is_none();
-        if is_own && client.backup_destinations(None).await?.0.locations.is_empty() {
+        // A cluster that has taken a backup was not rebuilt. Without destinations, it is a copy that has left them.
+        if is_own && matches!(client.backup_destinations(None).await?, (known, None) if known.locations.is_empty()) {
             client.add_backup_destination(repository.location()).await?;
             repository.progress.warn(&format!(
                 "this cluster has the ID of the original, so it continues the external record in {}. If the original \

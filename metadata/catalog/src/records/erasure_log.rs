@@ -11,6 +11,7 @@ use stoa_protocol::erasure_status::{ErasureId, ErasureRequest, destination_of};
 use stoa_protocol::versions::ISOLATION_VERSION;
 use stoa_protocol::{Entity, ErrorBody};
 
+use super::relocation::Relocation;
 use crate::access::quotas::tenant_of;
 use crate::shared_limit::SharedLimit;
 use crate::state::chunks;
@@ -193,6 +194,22 @@ impl ErasureLog {
             self.destinations.entry(destination.to_owned()).or_default();
         }
         Ok(())
+    }
+
+    /// Changes the locations of the tables. Where two entries meet, the one with more work left counts.
+    pub fn relocate(&mut self, relocation: &Relocation) {
+        for (location, table) in std::mem::take(&mut self.tables) {
+            if let Some(location) = relocation.table(&location)
+                && self.tables.get(&location).is_none_or(|other| table.ticket < other.ticket)
+            {
+                self.tables.insert(location, table);
+            }
+        }
+        for (destination, is_searched) in std::mem::take(&mut self.destinations) {
+            if let Some(destination) = relocation.path(&destination) {
+                *self.destinations.entry(destination.to_owned()).or_insert(true) &= is_searched;
+            }
+        }
     }
 
     /// The encoding, one record at a time.

@@ -9,11 +9,13 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use stoa_protocol::about::FullName;
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list};
+use stoa_protocol::erasure_status::destination_of;
 use stoa_protocol::history::{HistoryReport, HistoryStatus};
 use stoa_protocol::training::{EXPORTS_MAX, ExportKey, TrainingChange, TrainingExport, TrainingRecords, TrainingSet};
 use stoa_protocol::versions::ISOLATION_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
 
+use super::relocation::{Relocation, destination_of_set};
 use crate::error::reject;
 use crate::shared_limit::SharedLimit;
 use crate::state::{Catalog, KnownHistory, chunks};
@@ -148,6 +150,34 @@ impl Records {
         let dropped = self.training_sets(None).filter(|set| is_dropped(&set.view)).map(|set| set.name.clone());
         for name in dropped.collect::<Vec<_>>() {
             self.remove_set(&name);
+        }
+    }
+
+    /// The destinations of the reported tables and of the training sets, with repetitions.
+    pub fn destinations(&self) -> impl Iterator<Item = &str> {
+        let tables = self.histories.values().filter_map(|progress| destination_of(&progress.report.location));
+        tables.chain(self.training_sets(None).map(destination_of_set))
+    }
+
+    /// Changes the locations. A history at a forgotten destination counts as not archived yet.
+    pub fn relocate(&mut self, relocation: &Relocation) {
+        for (group, mut progress) in std::mem::take(&mut self.histories) {
+            let report = &mut Arc::make_mut(&mut progress).report;
+            match relocation.table(&report.location) {
+                Some(location) => report.location = location,
+                None => *report = HistoryReport { flush_done: report.flush_done, ..HistoryReport::default() },
+            }
+            self.histories.insert(group, progress);
+        }
+        for (name, saved) in self.sets.clone() {
+            self.remove_set(&name);
+            if let Some(location) = relocation.training_set(&saved.set) {
+                self.put_set(SavedSet { set: TrainingSet { location, ..saved.set.clone() }, request: saved.request });
+            }
+        }
+        for (_, export) in std::mem::take(&mut self.exports) {
+            let path = relocation.path(&export.path).unwrap_or(&export.path).to_owned();
+            self.add_export(&TrainingExport { path, ..TrainingExport::clone(&export) });
         }
     }
 

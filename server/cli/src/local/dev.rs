@@ -7,6 +7,7 @@
 
 mod archiver;
 mod service;
+mod settling;
 mod tied_child;
 
 use std::io;
@@ -22,7 +23,7 @@ use stoa_client::Client;
 use stoa_env::{Address, Clock, RealClock};
 use stoa_runtime::cli::Connect;
 use stoa_runtime::config::{Config, HttpConfig};
-use stoa_runtime::dev::{DIR, DataDir, DataDirError, DevNode, Place};
+use stoa_runtime::dev::{DIR, DataDir, DataDirError, DevNode, HISTORY_DIR, Place, is_settled};
 use stoa_runtime::local_cluster::disk_space_hint;
 
 use self::service::Service;
@@ -67,6 +68,9 @@ pub struct DevCommand {
     /// Run only the archiver, for `stoa.local()` when it finds a running cluster without one.
     #[arg(long, hide = true, conflicts_with_all = ["all", "brokers", "fresh"])]
     attach_archiver: bool,
+    /// Only prepare a directory that was moved or copied, for the `stoa dev` that has locked it.
+    #[arg(long, hide = true, conflicts_with_all = ["all", "brokers", "fresh", "attach_archiver"])]
+    settle: bool,
 }
 
 impl DevCommand {
@@ -74,6 +78,9 @@ impl DevCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         if self.attach_archiver {
             return archiver::attach(&self.dir).await.map(|()| 0);
+        }
+        if self.settle {
+            return Box::pin(settling::run(&self.dir)).await.map(|()| 0);
         }
         // A missing program is reported before anything is created or deleted.
         if self.all {
@@ -101,7 +108,14 @@ impl DevCommand {
         }
         let found = Place::open(&self.dir)?;
         let is_new = found.is_none();
-        let place = found.map_or_else(|| Place::create(&self.dir), Ok)?;
+        let mut place = found.map_or_else(|| Place::create(&self.dir), Ok)?;
+        if !is_settled(&place) {
+            // The child has printed its error.
+            if !settling::run_child(&self.dir).await?.success() {
+                return Ok(1);
+            }
+            place = Place::open(&self.dir)?.context("the cluster's files have disappeared")?;
+        }
         let archiver = archive_lock.map(|lock| archiver::service(&place, lock.into()));
         let worker = self.brokers.as_deref().map(|brokers| kafka_worker(&place, brokers));
         let mut services = archiver.into_iter().chain(worker).collect::<anyhow::Result<Vec<_>>>()?;
@@ -161,6 +175,11 @@ impl DevCommand {
         let fatal = async { select_all(nodes.iter().map(DevNode::wait_fatal)).await.0 };
         let ready = async {
             wait_until_ready(place).await?;
+            let start = RealClock.boot();
+            // Past the limit, `stoa status` can tell what is missing.
+            while !nodes.iter().all(DevNode::is_ready) && RealClock.boot().since(start) < FORM_LIMIT {
+                tokio::time::sleep(CONNECT_INTERVAL).await;
+            }
             self.write_ready_file(nodes[0].url()).with_context(|| format!("writing {READY_FILE}"))?;
             print_text(&self.next_steps(place, nodes[0].url(), is_new))?;
             join_all(services.iter_mut().map(Service::supervise)).await;
@@ -186,7 +205,7 @@ impl DevCommand {
         let mut text = format!("Three nodes in three zones run here ({}); their data is in {dir}.\n", addrs.join(", "));
         text.extend(url.map(|url| format!("The console is at {url} and the REST API at {url}/docs\n")));
         if self.all {
-            let (history, log) = (archiver::HISTORY_DIR, archiver::LOG_FILE);
+            let (history, log) = (HISTORY_DIR, archiver::LOG_FILE);
             text += &format!(
                 "The archiver copies feature groups with `history: true` to {dir}/{history}; its log is {dir}/{log}.\n"
             );

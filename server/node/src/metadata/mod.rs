@@ -19,6 +19,7 @@ mod logged_views;
 mod open_projects;
 pub(crate) mod preflight;
 pub(crate) mod propose;
+mod relocation;
 mod replica;
 pub(crate) mod state_file;
 mod sync_client;

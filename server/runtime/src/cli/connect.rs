@@ -1,7 +1,5 @@
 //! Connection options: how a command finds the cluster and authenticates.
 
-use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,7 +15,7 @@ use crate::dev;
 const SEED_DEFAULT: &str = "127.0.0.1:7001";
 /// The default certificate directory.
 const CERTS_DEFAULT: &str = "certs";
-/// How long a command waits for `stoa dev` to start listening.
+/// How long a command waits for `stoa dev` to start a node.
 const DEV_START_LIMIT: Duration = Duration::from_secs(2);
 const DEV_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -62,9 +60,6 @@ impl Connect {
              neither option"
             }
         })?;
-        if found.is_dev && self.seeds.is_empty() {
-            wait_for_dev(&found.seeds).await?;
-        }
         let (seeds, zone, project) = (found.seeds.clone(), &found.zone, &self.project);
         let client = match (&self.api_key, &self.token) {
             (Some(key), _) if !key.starts_with(KEY_MARK) => {
@@ -89,8 +84,11 @@ impl Connect {
     }
 
     /// Resolves the defaults. They come from the `stoa dev` cluster in the directory `dev`, if there is one and
-    /// `--certs` is not given.
+    /// `--certs` is not given. Its addresses are used only while it runs.
     pub fn find(&self, dev: &Path) -> anyhow::Result<Found> {
+        if self.certs.is_none() && self.seeds.is_empty() && dev::Place::exists(dev) {
+            wait_for_dev(dev)?;
+        }
         let place = if self.certs.is_none() { dev::Place::open(dev)? } else { None };
         let certs = self.certs.clone().or_else(|| place.as_ref().map(dev::Place::certs));
         let (mut seeds, mut zone) = (self.seeds.clone(), self.zone.clone());
@@ -107,29 +105,16 @@ impl Connect {
     }
 }
 
-/// Waits for `stoa dev` to listen, because it may have just been started.
-async fn wait_for_dev(seeds: &[Address]) -> anyhow::Result<()> {
+/// Waits for a node in `dir`, because `stoa dev` may have just been started.
+fn wait_for_dev(dir: &Path) -> anyhow::Result<()> {
     let start = RealClock.boot();
-    while seeds.iter().filter_map(Address::socket).all(is_port_closed) {
+    while !dev::Place::is_running(dir)? {
         if RealClock.boot().since(start) > DEV_START_LIMIT {
-            bail!("the cluster in {} is not running; start it with `stoa dev` in another terminal", dev::DIR);
+            bail!("the cluster in {} is not running; start it with `stoa dev` in another terminal", dir.display());
         }
-        tokio::time::sleep(DEV_POLL_INTERVAL).await;
+        std::thread::sleep(DEV_POLL_INTERVAL);
     }
     Ok(())
-}
-
-/// Whether a local UDP port is closed. On loopback, the kernel reports that immediately.
-fn is_port_closed(addr: SocketAddr) -> bool {
-    let ask = || {
-        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-        socket.connect(addr)?;
-        socket.set_nonblocking(true)?;
-        // This byte is not a valid packet, so a listener ignores it.
-        socket.send(&[0])?;
-        socket.recv(&mut [0])
-    };
-    ask().is_err_and(|error: std::io::Error| error.kind() == ErrorKind::ConnectionRefused)
 }
 
 /// The connection settings, with defaults resolved.
@@ -172,6 +157,7 @@ mod tests {
         };
         assert_eq!(found(&[], dir.path()), usual("certs"));
         let place = dev::Place::create(dir.path()).unwrap();
+        let _running = dev::DataDir::lock(&place.nodes[1].data_dir).unwrap();
         let here = found(&[], dir.path());
         let seeds: Vec<Address> = place.seeds().into_iter().map(Address::from).collect();
         assert_eq!((&here.seeds, here.zone.as_str(), &here.certs), (&seeds, "a", &place.certs()));
@@ -181,14 +167,13 @@ mod tests {
         assert_eq!((other.seeds, other.certs), (vec!["127.0.0.1:9".parse().unwrap()], place.certs()));
     }
 
-    #[tokio::test]
-    async fn a_stopped_dev_cluster_is_reported() {
-        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let addr = socket.local_addr().unwrap();
-        assert!(!is_port_closed(addr));
-        drop(socket);
-        assert!(is_port_closed(addr));
-        let error = wait_for_dev(&[addr.into()]).await.unwrap_err().to_string();
+    #[test]
+    fn a_stopped_dev_cluster_is_reported_although_its_ports_are_open() {
+        let dir = tempfile::tempdir().unwrap();
+        let place = dev::Place::create(dir.path()).unwrap();
+        let _others = Vec::from_iter(place.seeds().into_iter().map(std::net::UdpSocket::bind));
+        drop(dev::DataDir::lock(&place.nodes[0].data_dir).unwrap());
+        let error = Line::parse_from(["stoa"]).connect.find(dir.path()).unwrap_err().to_string();
         assert!(error.contains("start it with `stoa dev`"), "{error}");
     }
 }

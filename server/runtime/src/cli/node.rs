@@ -52,6 +52,7 @@ impl NodeCommand {
     #[inline(never)]
     fn run_boxed(self, clock: Arc<dyn Clock>, wrap: WrapTransport<'_>) -> anyhow::Result<u8> {
         let (config, added) = Config::load_with_added(&self.config)?;
+        crate::dev::check_not_copied(&self.config)?;
         if self.end_with_stdin {
             std::thread::spawn(|| {
                 // Discard the input. A read error counts as end of input.

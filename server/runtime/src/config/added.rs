@@ -13,6 +13,8 @@ pub(crate) struct AddedConfig {
     pub background: BackgroundConfig,
     pub scaling: stoa_node::Scaling,
     pub zone_aliases: ZoneAliases,
+    /// Whether the node leaves out the work that reaches destinations and other clusters. Only `stoa dev` sets it.
+    pub is_isolated: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]

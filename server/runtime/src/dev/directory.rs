@@ -2,14 +2,15 @@
 //!
 //! | Path in `stoa-data/` | Contents |
 //! |---|---|
-//! | `node-N.yaml` | The configuration of node N, usable with `stoa node --config`. Written once. |
+//! | `node-N.yaml` | The configuration of node N, usable with `stoa node --config` |
 //! | `node-N/` | Its data directory |
 //! | `certs/` | Certificates for the nodes, and for the clients `admin` and `app` |
 //! | `example/` | Example definitions and rows |
-//! | `made-by-stoa-dev` | A marker that allows `--fresh` to clear the directory. Written last. |
+//! | `made-by-stoa-dev` | The [marker](super::marker), which also allows `--fresh` to clear the directory. Written last. |
 //! | `lock` | Locked by the process that runs the cluster |
 //! | `stoa-history/`, `archive.*`, `ingest.log` | The files of the archiver and the Kafka worker, if they run |
 
+use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -18,6 +19,8 @@ use anyhow::{Context, bail};
 use stoa_env::{Entropy, OsEntropy};
 use stoa_protocol::ClusterId;
 
+use super::DataDir;
+use super::marker::{MARKER_FILE, Marker};
 use crate::config::Config;
 use crate::local::cluster::ZONES;
 use crate::local::port::Port;
@@ -25,7 +28,8 @@ use crate::local::port::Port;
 /// The default directory.
 pub const DIR: &str = "stoa-data";
 
-const MARKER_FILE: &str = "made-by-stoa-dev";
+/// The destination of the history tables, in that directory.
+pub const HISTORY_DIR: &str = "stoa-history";
 
 /// Enough partitions that an application's keys span several, and few enough for a laptop.
 const PARTITIONS: usize = 8;
@@ -95,7 +99,7 @@ impl Place {
             );
             write(dir, &[(&format!("node-{node}.yaml"), &text)])?;
         }
-        write(dir, &[(MARKER_FILE, "")])?;
+        Marker::current(dir)?.store().with_context(|| format!("writing to {}", dir.display()))?;
         Self::open(dir)?.context("cannot find the newly written node configurations")
     }
 
@@ -119,6 +123,16 @@ impl Place {
         Ok(())
     }
 
+    /// Whether a node runs in `dir`. A response at its address does not tell, because a copy has the same addresses.
+    pub fn is_running(dir: &Path) -> anyhow::Result<bool> {
+        Ok(Self::open(dir)?.is_some_and(|place| place.nodes.iter().any(|node| DataDir::is_locked(&node.data_dir))))
+    }
+
+    /// The ID of its cluster.
+    pub fn cluster(&self) -> ClusterId {
+        self.nodes[0].cluster
+    }
+
     /// Where its nodes listen.
     pub fn seeds(&self) -> Vec<SocketAddr> {
         self.nodes.iter().map(|node| node.listen).collect()
@@ -135,7 +149,7 @@ impl Place {
     }
 }
 
-fn config_file(dir: &Path, node: usize) -> PathBuf {
+pub(super) fn config_file(dir: &Path, node: usize) -> PathBuf {
     dir.join(format!("node-{node}.yaml"))
 }
 
@@ -149,17 +163,35 @@ fn write(dir: &Path, files: &[(&str, &str)]) -> anyhow::Result<()> {
     files.iter().try_for_each(|(name, text)| std::fs::write(dir.join(name), text)).with_context(doing)
 }
 
+/// Replaces a file atomically.
+pub(super) fn replace(path: &Path, content: &[u8]) -> std::io::Result<()> {
+    let partial = path.with_extension("partial");
+    let mut file = std::fs::File::create(&partial)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    std::fs::rename(partial, path)
+}
+
 /// The usual ports, or random ones if one of them is taken or `STOA_DEV_RANDOM_PORTS` is set.
 fn addresses() -> anyhow::Result<Vec<SocketAddr>> {
+    if std::env::var_os("STOA_DEV_RANDOM_PORTS").is_some() {
+        return free_addresses();
+    }
+    claim(|| Ok((FIRST_PORT..).take(ZONES.len()).map(Port::claim).collect::<Result<_, _>>()?))
+        .or_else(|_| free_addresses())
+}
+
+/// A random port for each node.
+pub(super) fn free_addresses() -> anyhow::Result<Vec<SocketAddr>> {
+    claim(|| ZONES.iter().map(|_| Port::free()).collect())
+}
+
+fn claim(choose: impl FnOnce() -> anyhow::Result<Vec<Port>>) -> anyhow::Result<Vec<SocketAddr>> {
     // The claims outlast this call, so that a process that starts at the same time chooses other ports.
     static CLAIMED: Mutex<Vec<Port>> = Mutex::new(Vec::new());
     let mut ports = CLAIMED.lock().unwrap_or_else(PoisonError::into_inner);
     ports.clear();
-    let usual = match std::env::var_os("STOA_DEV_RANDOM_PORTS") {
-        Some(_) => None,
-        None => (FIRST_PORT..).take(ZONES.len()).map(|number| Port::claim(number).ok()).collect(),
-    };
-    *ports = usual.map_or_else(|| ZONES.iter().map(|_| Port::free()).collect(), Ok)?;
+    *ports = choose()?;
     Ok(ports.iter().map(|port| (Ipv4Addr::LOCALHOST, port.number()).into()).collect())
 }
 

@@ -7,6 +7,7 @@
 use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
@@ -15,6 +16,10 @@ const FILE: &str = "lock";
 
 /// The number of bytes read from the lock file. A process ID has at most ten digits.
 const HOLDER_BYTES_MAX: u64 = 32;
+
+/// How often, and how far apart, a process tries again while others [test the lock](DataDir::is_locked).
+const RETRIES_MAX: usize = 1_000;
+const RETRY_PAUSE: Duration = Duration::from_millis(2);
 
 /// The exclusive lock on a data directory. Dropping it releases the lock.
 #[derive(Debug)]
@@ -45,14 +50,32 @@ fn remedy(error: &std::io::Error) -> &'static str {
     }
 }
 
+/// Only a test of the lock takes it shared, and releases it at once.
+fn lock_exclusive(file: &File) -> Result<(), Errno> {
+    for _ in 0..RETRIES_MAX {
+        match flock(file, FlockOperation::NonBlockingLockExclusive) {
+            Err(Errno::WOULDBLOCK) => flock(file, FlockOperation::NonBlockingLockShared)?,
+            outcome => return outcome,
+        }
+        flock(file, FlockOperation::Unlock)?;
+        std::thread::sleep(RETRY_PAUSE);
+    }
+    Err(Errno::WOULDBLOCK)
+}
+
 impl DataDir {
+    /// Whether a process holds the lock on `dir`. Where locks are unsupported, it may.
+    pub fn is_locked(dir: &Path) -> bool {
+        File::open(dir.join(FILE)).is_ok_and(|file| flock(&file, FlockOperation::NonBlockingLockShared).is_err())
+    }
+
     /// Locks `dir`, creating it if necessary.
     pub fn lock(dir: &Path) -> Result<Self, DataDirError> {
         let io = |source| DataDirError::Io { path: dir.to_owned(), source };
         std::fs::create_dir_all(dir).map_err(io)?;
         let path = dir.join(FILE);
         let file = File::options().read(true).write(true).create(true).truncate(false).open(&path).map_err(io)?;
-        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        match lock_exclusive(&file) {
             Ok(()) => {}
             Err(Errno::WOULDBLOCK) => {
                 let mut holder = String::new();

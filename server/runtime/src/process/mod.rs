@@ -143,21 +143,24 @@ impl RealNode {
             node.spans.get_or_init(|| spans);
         }
         node.zone_aliases.get_or_init(|| added.zone_aliases.clone());
-        let recording = external_record::Context {
-            node: Arc::downgrade(&node),
-            record: node.use_external_record(added.external_record.destination.clone()),
-            config: added.external_record.clone(),
-            credentials: certificates.watch(),
-        };
-        loops.spawn("keep the external record", external_record::watch(recording));
+        if !added.is_isolated {
+            let recording = external_record::Context {
+                node: Arc::downgrade(&node),
+                record: node.use_external_record(added.external_record.destination.clone()),
+                config: added.external_record.clone(),
+                credentials: certificates.watch(),
+            };
+            loops.spawn("keep the external record", external_record::watch(recording));
+            loops.spawn("finish erasures", erasures::watch(Arc::downgrade(&node), certificates.watch()));
+            loops
+                .spawn("federation", federation::watch(Arc::downgrade(&node), transport.clone(), certificates.watch()));
+        }
         transport.serve_with(node.clone(), config.client_certificates);
         http_server.iter().try_for_each(|http_server| http_server.serve(node.clone(), transport.clone(), &loops))?;
         loops.spawn("watch missing rows", coverage::watch(Arc::downgrade(&node), config.data_dir.clone()));
         loops.spawn("watch the data directory", data_loss::watch(Arc::downgrade(&node), disk));
         loops.spawn("sample load", load::watch(Arc::downgrade(&node), config.data_dir.clone(), config.threads));
         loops.spawn("rotate metric intervals", telemetry::rotate_intervals(Arc::downgrade(&node)));
-        loops.spawn("finish erasures", erasures::watch(Arc::downgrade(&node), certificates.watch()));
-        loops.spawn("federation", federation::watch(Arc::downgrade(&node), transport.clone(), certificates.watch()));
         loops.spawn("monitor drift", drift::watch(Arc::downgrade(&node), certificates.watch()));
         loops.spawn("detect blocked UDP", udp::watch(Arc::downgrade(&node), config.cluster, certificates.watch()));
         loops.spawn("renew certificates", certificates.renew(Arc::downgrade(&node), transport.clone()));

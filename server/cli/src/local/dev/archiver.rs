@@ -9,14 +9,12 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde_json::json;
 use stoa_env::{Clock, RealClock};
-use stoa_runtime::dev::Place;
+use stoa_runtime::dev::{HISTORY_DIR, Place};
 
 use super::service::Service;
 use super::{admin, shutdown_signal};
 use crate::common::python;
 
-/// The destination of the history tables.
-pub(super) const HISTORY_DIR: &str = "stoa-history";
 pub(super) const LOG_FILE: &str = "archive.log";
 /// Locked while an archiver runs or is about to start.
 const LOCK_FILE: &str = "archive.lock";
