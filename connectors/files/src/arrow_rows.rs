@@ -13,8 +13,8 @@ use stoa_protocol::{FeatureType, RowColumns, Slices, Value, ValueColumn};
 use super::column_formats::{ColumnFormats, Role};
 use super::columns::Columns;
 use super::convert::{
-    JSON_DEPTH_MAX, RowErrors, Source, constant, convert, convert_key, fits, fits_key, of_key, parse_strings,
-    to_value_column,
+    JSON_DEPTH_MAX, RowErrors, Source, constant, convert, convert_key, fits, fits_key, has_variant, of_key,
+    parse_strings, to_value_column,
 };
 use super::error::LoadError;
 use super::row::{ColumnChunk, RowCheck};
@@ -22,6 +22,10 @@ use super::row::{ColumnChunk, RowCheck};
 /// The maximum rows and estimated bytes of a chunk, chosen so that it fits in the caches of one core.
 const CHUNK_ROWS: u64 = 16_384;
 const CHUNK_BYTES: u64 = 4 << 20;
+
+/// How messages describe a column that is or contains a variant.
+pub(super) const OF_VARIANT_TYPE: &str = "of the variant type";
+const CONVERT_VARIANT: &str = "Cast the variant, or convert it to JSON text with to_json in DuckDB or Spark";
 
 /// How the columns of one input are converted.
 pub(super) struct ArrowRows {
@@ -54,19 +58,16 @@ pub(super) fn check_types(
     let check = |name: &str, column: usize, ty: FeatureType, key: Option<KeyType>, wanted: String| {
         // Partition columns are strings, which can be parsed as any type.
         let Ok(at) = read.binary_search(&column) else { return Ok(()) };
-        let found = match &types[at] {
+        let (found, allowed) = match &types[at] {
             Ok((field, uuid)) if key.is_some_and(|key| fits_key(field.data_type(), *uuid, key)) => return Ok(()),
             Ok((field, uuid)) if key.is_none() && fits(field.data_type(), *uuid, ty) => return Ok(()),
-            Ok((field, _)) => field.data_type().to_string(),
-            Err(why) => why.clone(),
+            Ok((field, _)) if has_variant(field.data_type()) => {
+                (OF_VARIANT_TYPE.to_owned(), format!("{}. {CONVERT_VARIANT}", allowed(ty)))
+            }
+            Ok((field, _)) => (field.data_type().to_string(), allowed(ty)),
+            Err(why) => (why.clone(), allowed(ty)),
         };
-        Err(LoadError::ColumnType {
-            path: path.to_owned(),
-            column: name.to_owned(),
-            found,
-            wanted,
-            allowed: allowed(ty),
-        })
+        Err(LoadError::ColumnType { path: path.to_owned(), column: name.to_owned(), found, wanted, allowed })
     };
     for key in &columns.keys {
         check(&key.name, key.column, of_key(key.ty), Some(key.ty), format!("a key of type {}", key.ty))?;

@@ -14,6 +14,7 @@ mod row_errors;
 mod texts;
 mod times;
 mod values;
+mod variant;
 pub(crate) mod widen;
 
 use std::sync::Arc;
@@ -29,6 +30,7 @@ pub(crate) use self::times::observe_numbers;
 pub(crate) use self::values::to_value_column;
 #[cfg(test)]
 pub(crate) use self::values::value;
+pub(crate) use self::variant::has_variant;
 
 /// The Arrow extension type that marks a nested field as a UUID.
 pub(crate) const UUID_EXTENSION: &str = "arrow.uuid";

@@ -25,6 +25,7 @@ use stoa_protocol::limits::VALUE_BYTES_MAX;
 use stoa_protocol::text;
 
 use super::numbers::Numbers;
+use super::variant::is_variant;
 use super::{IncompatibleType, RowErrors, Source, UUID_EXTENSION, texts, widen};
 
 /// The maximum nesting of structs, maps and lists. It bounds the recursion here, and many JSON parsers stop at 64.
@@ -54,6 +55,7 @@ fn encoder(array: &ArrayRef, uuid: bool, depth: usize) -> Result<Encoder, Incomp
         false => Err(IncompatibleType),
     };
     let encode: Encoder = match array.data_type() {
+        DataType::Struct(fields) if is_variant(fields) => return Err(IncompatibleType),
         DataType::Struct(fields) => {
             let members = fields.iter().zip(array.as_struct().columns());
             let members = members.map(|(field, values)| Ok((quoted(field.name()) + ": ", child(field, values)?)));

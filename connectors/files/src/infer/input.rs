@@ -6,8 +6,9 @@ use std::path::Path;
 use stoa_protocol::{FeatureGroup, FeatureType, KeyType};
 
 use super::arrays::ArrayInference;
+use crate::arrow_rows::OF_VARIANT_TYPE;
 use crate::columns::Columns;
-use crate::convert::fits;
+use crate::convert::{fits, has_variant};
 use crate::csv::{CsvFile, CsvOptions, Delimiter, Field};
 use crate::csv_parts::CsvParts;
 use crate::kind::Kind;
@@ -68,8 +69,13 @@ impl InferInput<'_> {
                     .checked(table.scan(&origin, path, |name, field, array| arrays.of(name).observe(field, array)))?;
             }
             Self::Frame(frame) => {
-                let columns = frame.batch().schema_ref().fields().iter().zip(frame.batch().columns());
-                columns.for_each(|(field, array)| arrays.of(field.name()).observe(field, array));
+                for (field, array) in frame.batch().schema_ref().fields().iter().zip(frame.batch().columns()) {
+                    if has_variant(field.data_type()) {
+                        skipped.insert(field.name().clone(), OF_VARIANT_TYPE.to_owned());
+                    } else {
+                        arrays.of(field.name()).observe(field, array);
+                    }
+                }
             }
         }
         Ok(InferredColumns { columns: arrays.finish(), skipped, csv: None })
@@ -202,6 +208,7 @@ fn infer_parquet(
                     readable.push(at);
                     continue;
                 }
+                Ok((field, _)) if has_variant(field.data_type()) => OF_VARIANT_TYPE.to_owned(),
                 Ok((field, _)) => format!("of type {}", field.data_type()),
                 Err(what) => what,
             };
