@@ -67,7 +67,7 @@ impl<'a, 'py> KeyReader<'a, 'py> {
         if given.extract::<String>().is_ok_and(|text| text.is_empty()) {
             return Ok(true);
         }
-        given.py().import("stoa._keys")?.call_method1("is_null", (given,))?.extract()
+        given.py().import("stoa._values")?.call_method1("is_null", (given,))?.extract()
     }
 
     #[cold]

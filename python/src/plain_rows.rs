@@ -45,7 +45,7 @@ impl PlainRows {
             id_features: group.event_id().map(|id| id.columns).unwrap_or_default(),
             limited_strings: group.limited_strings(),
             datetime: py.import("datetime")?.getattr("datetime")?.unbind(),
-            microseconds: py.import("stoa._keys")?.getattr("microseconds")?.unbind(),
+            microseconds: py.import("stoa._values")?.getattr("microseconds")?.unbind(),
         })
     }
 

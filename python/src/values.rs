@@ -13,12 +13,13 @@ pub fn value(ty: FeatureType, given: &Bound<'_, PyAny>) -> Option<Value> {
         _ if given.is_none() => Value::Null,
         T::Bool => Value::Bool(given.extract().ok()?),
         T::Int8 | T::Int16 | T::Int32 | T::Int64 => Value::Int(extract_integer(given)?),
-        T::Float32 => Value::Float32(given.extract().ok()?),
+        T::Float32 => Value::Float32(narrow(given.extract().ok()?)?),
         T::Float64 => Value::Float64(given.extract().ok()?),
         T::Timestamp => Value::Timestamp(given.extract().ok()?),
         T::String | T::Json => Value::String(given.extract().ok()?),
         T::FixedArray { items } => {
-            Value::FixedArray(given.extract().ok().filter(|all: &Vec<f32>| all.len() == usize::from(items))?)
+            let numbers = given.extract().ok().filter(|all: &Vec<f64>| all.len() == usize::from(items))?;
+            Value::FixedArray(numbers.into_iter().map(narrow).collect::<Option<_>>()?)
         }
         T::Binary => Value::Binary(given.cast::<PyBytes>().ok()?.as_bytes().to_vec()),
         T::Array(item) => {
@@ -28,6 +29,11 @@ pub fn value(ty: FeatureType, given: &Bound<'_, PyAny>) -> Option<Value> {
         // Only loads write these types, because the conversion rules live there.
         T::Date | T::Decimal128 { .. } => return None,
     })
+}
+
+/// Rounds to the nearest `f32`. `None` if the number is too large for that.
+fn narrow(number: f64) -> Option<f32> {
+    Some(number as f32).filter(|narrow| narrow.is_finite() || !number.is_finite())
 }
 
 /// Extracts an integer. Integral floats are accepted, because pandas readily converts integer columns to floats.

@@ -37,6 +37,7 @@ def keys_of(labels):
     ("kind", "keys", "expected"),
     [
         ("Int64", [None, BIG], [None, BIG]),
+        ("Int64", [np.nan, BIG], [None, BIG]),
         ("Int64", [np.nan, 7.0], [None, 7]),
         ("Int64", [pd.NA, BIG, "7"], [None, BIG, 7]),
         ("Int8", [pd.NA, pd.NA], [None, None]),

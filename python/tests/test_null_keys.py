@@ -95,9 +95,9 @@ def test_nulls_keep_their_rows_in_a_long_read(doubles: stoa.View) -> None:
     ("keys", "why"),
     [
         (pd.Series([None, 2**53 + 1]), "row 1, key column id"),
-        (pa.array([None, 2.0**24], pa.float32()), "float32 keys are not exact"),
-        (pd.Series([None, 2**24], dtype="Float32"), "float32 keys are not exact"),
-        (pd.Series([None, 2.0**24], dtype="float[pyarrow]"), "float32 keys are not exact"),
+        (pa.array([None, 2.0**24], pa.float32()), "float32 values are not exact"),
+        (pd.Series([None, 2**24], dtype="Float32"), "float32 values are not exact"),
+        (pd.Series([None, 2.0**24], dtype="float[pyarrow]"), "float32 values are not exact"),
         ([None, "null"], "row 1, key column id"),
         ([{"id": None}, {}], "expected one value for each"),
         ({"other": [None]}, "no column id"),

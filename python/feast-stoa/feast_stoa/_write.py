@@ -11,7 +11,7 @@ from feast.protos.feast.types.EntityKey_pb2 import EntityKey
 from feast.protos.feast.types.Value_pb2 import Value
 
 import stoa
-from stoa._keys import microseconds
+from stoa._values import microseconds
 
 from ._columns import Column, KeyColumns, key_columns, key_lists
 

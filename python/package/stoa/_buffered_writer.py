@@ -15,10 +15,12 @@ from typing import TYPE_CHECKING, Any
 
 from . import _native
 from ._buffer import Buffer
+from ._columns import columns_of, in_memory
 from ._exit import delaying_exit
 from ._greenlets import blocking
 from ._imports import importing
-from ._keys import has_names, is_arrow_stream, is_spark_frame, key_lists, microseconds, repeatable
+from ._keys import key_lists
+from ._values import microseconds
 from ._write import report_of, to_batch
 from .errors import BufferedWriteError, InvalidInput, StoaError
 
@@ -77,19 +79,17 @@ class BufferedWriter:
 
     def write(self, frame: Any) -> None:
         """Adds a pandas, polars or Arrow frame, a dict of columns or a list of dicts. The rows are copied."""
-        if is_spark_frame(frame) or is_arrow_stream(frame):
-            raise InvalidInput("a buffered writer takes only frames that are in memory; use Group.write")
-        self._buffer().add(partial(_encode, frame))
+        self._buffer().add(partial(_encode, in_memory(frame)))
 
     def delete(self, keys: Any, *, at: datetime | None = None) -> None:
         """Adds deletes. The arguments are those of `Group.delete`."""
-        keys = repeatable(keys)
+        keys = in_memory(keys)
 
         def encode(group: _native.Group) -> list[bytes]:
             columns = dict(group.keys())
             if group.has_aggregates():
                 raise InvalidInput("aggregated events cannot be deleted; use Client.forget to erase a key")
-            if list(columns) != self._group._key_names and not has_names(keys):
+            if list(columns) != self._group._key_names and columns_of(keys) is None:
                 raise self._group._other_keys()
             return _native.delete_batches(
                 group, key_lists(keys, columns), microseconds(at) if at else blocking(group.now_us)

@@ -14,12 +14,14 @@ import pandas as pd
 import pyarrow as pa
 
 from . import _frames, _native
+from ._columns import frame_columns, is_spark_frame, repeatable
 from ._encodings import plain_array
 from ._file_options import check_options, native_options
 from ._imports import importing
-from ._keys import is_a, is_spark_frame
+from ._keys import key_type
 from ._program import PROGRAM
 from ._terminal import join_lines
+from ._values import STRING_KEY, is_a
 from .definitions._kinds import Entity, EventTime, Feature, FeatureGroup, Project, name_of
 from .errors import InvalidInput, _in_python_terms
 
@@ -105,17 +107,17 @@ def _of_frame(frame: Any, given: Mapping[str, Any], types: Mapping[str, str], op
     type_of = _frames.column_lookup(types, renamed)
     is_key = _frames.column_lookup(dict.fromkeys(given["key"], "key"), renamed)
     arrays, all_types = {}, dict(types)
-    for name, values in _frames._columns(frame, lambda _: "any"):
+    for name, values in frame_columns(repeatable(frame)):
         if name in arrays:
             raise InvalidInput(f"the frame has the column {name} twice")
         kind = type_of(name)
         try:
-            arrays[name] = _array(name, values, _frames._STRING_KEY if kind == "String" and is_key(name) else kind)
+            arrays[name] = _array(name, values, key_type(kind) if kind and is_key(name) else kind)
         except InvalidInput:
             # The column has objects of several types, or integers beyond 64 bits.
             if not kind:
                 with suppress(InvalidInput):
-                    arrays[name] = _frames._column(name, values, _frames._STRING_KEY if is_key(name) else "Json")
+                    arrays[name] = _frames.to_array(name, values, STRING_KEY if is_key(name) else "Json")
                     all_types[name] = "String" if is_key(name) else "Json"
                     continue
             raise
@@ -127,7 +129,7 @@ def _of_frame(frame: Any, given: Mapping[str, Any], types: Mapping[str, str], op
 
 def _array(name: str, values: Any, kind: str | None) -> pa.Array:
     """Converts a column as a write does, except that dates and all-null columns keep their types."""
-    array = _frames._column(name, values, kind or "any")
+    array = _frames.to_array(name, values, kind or "any")
     if kind or not isinstance(values, pd.Series | pd.Index | list | tuple):
         return array
     if pa.types.is_null(array.type):

@@ -1,99 +1,93 @@
-"""Request inputs of on-demand features. Reads and training sets convert them with the same code."""
+"""Request inputs of on-demand features, and predictions. Reads, logs and training sets convert them with this code."""
 
-import sys
 from collections.abc import Iterable, Mapping
-from datetime import date, datetime
-from decimal import Decimal
 from typing import Any
 
-from . import _keys
+from . import _native
+from ._columns import common_index, flattened, index_of, select
+from ._imports import importing
+from ._values import TIME_TYPES, is_null, item_type, to_python, typed
 from .errors import InvalidInput
 
+# Values of these classes need no conversion.
+_OWN_CLASS = {"Bool": bool, "Int64": int, "Int32": int, "Float64": float, "Float32": float, "String": str}
 
-def request_inputs(given: Any, wanted: Mapping[str, str], keys: Any) -> list[list[Any]]:
-    """One list per input, with a value for each row or a single value for all rows."""
-    columns = {} if given is None else _keys._columns(given, list(wanted))
-    if columns and not wanted:
+
+def request_inputs(given: Any, kinds: Mapping[str, str], index: Any) -> list[list[Any]]:
+    """One list per input, with a value for each row or a single value for all rows. `index` is that of the keys."""
+    if not kinds:
+        if given is None or (isinstance(given, Mapping) and not given):
+            return []
         raise InvalidInput("the view takes no inputs")
-    if missing := [name for name in wanted if name not in columns]:
-        raise InvalidInput(f"input {missing[0]} is missing; pass inputs= with {', '.join(wanted)}")
-    lists, per_row = [], []
-    for name, kind in wanted.items():
-        values = to_python(columns[name])
-        is_single = type(values) is not list or (
-            kind.startswith("FixedArray") and _is_one_array(kind, columns[name], values)
-        )
-        # The column of a table has a value per row, which can be an array as JSON text.
-        if kind.startswith("Array") and not is_single and isinstance(given, Mapping):
-            is_single = _is_flat(values)
-        lists.append(input_values(name, kind, [values] if is_single else values))
-        if len(lists[-1]) > 1 and _keys.is_a(columns[name], "pandas", "Series"):
-            per_row.append(columns[name])
-    if per_row:
-        _keys.check_aligned([*per_row, *(keys.values() if isinstance(keys, Mapping) else [keys])])
+    if type(columns := given) is not dict or not kinds.keys() <= given.keys():
+        columns = {} if given is None else select(given, kinds)
+    lists, is_frame = [], type(given) is not dict and not isinstance(given, Mapping)
+    for name, kind in kinds.items():
+        if name not in columns:
+            raise InvalidInput(f"input {name} is missing; pass inputs= with {', '.join(kinds)}")
+        column = columns[name]
+        # The column of a frame has a value per row, which can be an array as JSON text.
+        values = to_python(column, kind) if is_frame else row_values(column, kind)
+        if len(values) > 1:
+            index = common_index([given, column], index)
+        lists.append(input_values(name, kind, values))
     return lists
 
 
+def row_values(column: Any, kind: str) -> list[Any]:
+    """The value of each row, or a single value for all rows."""
+    if type(column) in (float, int, str):
+        return [column]
+    values = to_python(flattened(column, kind), kind)
+    return values if type(values) is list and not _is_one_array(column, values, kind) else [values]
+
+
 def input_values(name: str, kind: str, values: Iterable[Any]) -> list[Any]:
-    """Converts values for the extension: missing ones to None, and times to days or microseconds."""
-    plain = [None if _is_missing(value) else value for value in map(to_python, values)]
-    if kind.startswith("Array"):
-        return [_items(name, kind[6:-1], value) if type(value) is list else value for value in plain]
-    if kind in ("Date", "Timestamp"):
-        return [None if value is None else _time(name, kind, value) for value in plain]
-    if kind.startswith("Int"):
-        return [int(value) if isinstance(value, Decimal) and _keys.is_integer(value) else value for value in plain]
-    if kind == "Bool":
-        return [bool(value) if value in (0, 1) else value for value in plain]
-    return plain
-
-
-def to_python(value: Any) -> Any:
-    """Converts a column of any library to a list, and a scalar to a Python object."""
-    if value is None or type(value) in (float, int, str, list, datetime):
-        return value
-    if _keys.is_a(value, "numpy", "ndarray") or _keys.is_a(value, "numpy", "datetime64"):
-        # Nanoseconds would become bare numbers.
-        return (value.astype("datetime64[us]") if value.dtype.kind == "M" else value).tolist()
-    for method in _keys._TO_PYTHON:
-        if hasattr(value, method):
-            return getattr(value, method)()
-    return list(value) if isinstance(value, tuple | range) else value
-
-
-def _is_one_array(kind: str, column: Any, values: list[Any]) -> bool:
-    """Whether the values are the items of one fixed-size array.
-
-    Values that are all NaN count as an array if they have its length, except in pandas, where NaN marks a missing row.
-    """
-    is_whole = kind.endswith(f" {len(values)}>") and all(isinstance(value, float) for value in map(to_python, values))
-    if is_whole and not _keys.is_a(column, "pandas", "Series"):
-        return True
-    return any(isinstance(value, int | float) and not _is_missing(value) for value in map(to_python, values))
-
-
-def _is_flat(values: list[Any]) -> bool:
-    """Whether the values are the items of one array. If all are null, they count as one null per row."""
-    present = (value for value in map(to_python, values) if value is not None and not _is_missing(value))
-    return not values or type(next(present, [])) is not list
-
-
-def _items(name: str, kind: str, items: list[Any]) -> list[Any]:
-    """An array of floats can hold NaN, but not null."""
-    return items if kind.startswith("Float") else input_values(name, kind, items)
-
-
-def _is_missing(value: Any) -> bool:
-    return value is getattr(sys.modules.get("pandas"), "NA", None) or bool(value != value)
-
-
-def _time(name: str, kind: str, value: Any) -> Any:
-    """Numbers are refused, because their unit would be a guess."""
+    """Converts values for the extension. NaN becomes None, because pandas cannot tell them apart."""
+    own_class = _OWN_CLASS.get(kind)
     try:
-        if isinstance(value, date) or (isinstance(value, str) and not value.lstrip("-").isdigit()):
-            return _keys._time(value, kind, name, 0)
-    except InvalidInput:
-        pass
-    raise InvalidInput(
-        f"input {name}: {value!r:.60} is not a value of type {kind}; pass a date, datetime or ISO string"
-    )
+        if kind == "Json":
+            with importing:
+                from ._json import document
+
+            return [document(value) for value in values]
+        converted = [value if type(value) is own_class else typed(value, kind) for value in values]
+        if kind in TIME_TYPES:
+            return _parse_times(converted, kind)
+        if own_class is None and item_type(kind) in TIME_TYPES:
+            return [_parse_times(items, item_type(kind)) if type(items) is list else items for items in converted]
+    except ValueError as error:
+        raise InvalidInput(f"input {name}: {error}") from None
+    return [None if value != value else value for value in converted] if own_class is float else converted
+
+
+def _is_one_array(column: Any, values: list[Any], kind: str) -> bool:
+    """Whether the values are the items of one array.
+
+    If all are null, they count as one null per row. Only as many NaN as a fixed-size array has count as that array,
+    except in pandas, where NaN marks a missing row.
+    """
+    if "Array" not in kind:
+        return False
+    is_fixed = kind.startswith("FixedArray")
+    for value in values:
+        if type(value) is float and value == value:
+            return True
+        if not is_null(value):
+            # Strings in place of fixed-size arrays are JSON text.
+            return not isinstance(to_python(value), (list, set, frozenset, str) if is_fixed else (list, set, frozenset))
+    if is_fixed:
+        return kind.endswith(f" {len(values)}>") and None not in map(to_python, values) and index_of(column) is None
+    return not values
+
+
+def _parse_times(values: list[Any], kind: str) -> list[Any]:
+    """Parses the strings and numbers that `typed` has left, as those of a key column."""
+    if unparsed := [row for row, value in enumerate(values) if value is not None and type(value) is not int]:
+        rows = [row for row in unparsed if values[row] != ""]
+        times, why = _native.convert_keys(kind, [values[row] for row in rows])
+        if why:
+            raise ValueError(why)
+        for row, time in zip(rows, times, strict=True):
+            values[row] = time
+    return values

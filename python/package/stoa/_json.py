@@ -10,12 +10,21 @@ from decimal import Decimal
 from typing import Any
 
 import numpy as np
-import pandas as pd
 
+from ._values import to_python
 from ._variants import CONVERT_VARIANT, is_variant
 
 # Strict, so that anything beyond plain dicts, lists, strings and finite numbers raises.
 _encode_plain = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
+
+
+def document(value: Any) -> str | None:
+    """The text for a Json column. Strings and UTF-8 bytes are taken to be JSON already."""
+    if isinstance(value, str):
+        return value
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value).decode()
+    return None if (text := to_json(value)) == "null" else text
 
 
 def to_json(value: Any) -> str:
@@ -32,7 +41,9 @@ def to_json(value: Any) -> str:
 def _encode(value: Any) -> str:
     if isinstance(value, np.generic):
         value = _of_numpy(value)
-    if value is None or value is pd.NA or value is pd.NaT or value is np.ma.masked:
+    elif not isinstance(value, np.ndarray) or value is np.ma.masked:
+        value = to_python(value)
+    if value is None:
         return "null"
     if isinstance(value, str | int):
         return _encode_plain(value)
@@ -46,7 +57,7 @@ def _encode(value: Any) -> str:
         return to_json(value.tolist())
     if isinstance(value, np.ndarray) and value.ndim == 0:
         return _encode(value[()])
-    if isinstance(value, list | tuple | np.ndarray):
+    if isinstance(value, list | np.ndarray):
         return "[" + ", ".join([_encode(item) for item in value]) + "]"
     if isinstance(value, Decimal):
         return f"{value:f}" if value.is_finite() else "null"
@@ -54,14 +65,12 @@ def _encode(value: Any) -> str:
 
 
 def _of_numpy(value: Any) -> Any:
-    # `item` would turn nanoseconds into bare numbers, and a float32 of 0.1 into 0.10000000149011612.
-    if value.dtype.kind == "m":
-        return value.astype("timedelta64[us]").item()
-    if value.dtype.kind == "M" and value.dtype != "datetime64[D]":
-        return pd.Timestamp(value)
+    # `to_python` would turn a date into a time, and a float32 of 0.1 into 0.10000000149011612.
+    if value.dtype == "datetime64[D]":
+        return value.item()
     if value.dtype.kind == "f":
         return float(str(np.float32(value))) if value.itemsize < 8 else float(value)
-    return {name: value[name] for name in value.dtype.names} if value.dtype.names else value.item()
+    return {name: value[name] for name in value.dtype.names} if value.dtype.names else to_python(value)
 
 
 def _name(key: Any) -> str:
@@ -85,6 +94,6 @@ def _text(value: Any) -> str:
         return f"{'-' if us < 0 else ''}PT{seconds}S"
     if isinstance(value, uuid.UUID):
         return str(value)
-    if isinstance(value, bytes | bytearray | memoryview):
+    if isinstance(value, bytes):
         return base64.b64encode(value).decode()
     raise ValueError(f"a {type(value).__name__} cannot be converted to JSON")

@@ -19,12 +19,14 @@ import numpy as np
 from . import _native
 from ._answer import Answer
 from ._buffer import close_at_exit, forget_closed
+from ._columns import columns_of, common_index, flattened, is_single, repeatable
 from ._greenlets import blocking
-from ._inputs import input_values, request_inputs, to_python
-from ._keys import check_aligned, index_of, is_a
+from ._inputs import input_values, row_values
+from ._keys import key_type
 from ._link import Handle
 from ._terminal import escape_line
 from ._unavailable import UnavailableAnswer
+from ._values import STRING_KEY, is_a, to_python, typed
 from .errors import InvalidInput, StoaError
 
 _SECONDS_MAX = 60
@@ -52,7 +54,9 @@ class LogCounts:
 class _Entry:
     answer: Answer
     request: tuple[str, str | None]
-    predictions: Any
+    predictions: Mapping[str | None, Any]
+    """By name. None stands for the first prediction column."""
+    is_frame: bool
     keys: Mapping[str, Any]
     shown: list[int] | None
 
@@ -97,7 +101,7 @@ class Logger:
 
         request_id: decides whether the request is in the sample, and joins it with outcomes. It is stored as text.
         predictions: one value for each row of the answer. They go to the first prediction column; for
-            others, pass a dict.
+            others, pass a dict or a frame.
         shown: the numbers of the rows to log, in the order in which they were shown. Default: all.
         model: the name of the model.
         keys: a value or None for each key column of the `entities` in the view's `logging`.
@@ -108,8 +112,14 @@ class Logger:
             request_id = _request_text(request_id)
         if not (isinstance(model, str | None) and isinstance(keys, Mapping | None)):
             raise InvalidInput("model must be a string, and keys a dict")
-        _check_pairing(answer, predictions, shown)
-        entry = _Entry(answer, (request_id, model), predictions, keys or {}, None if shown is None else _numbers(shown))
+        named = None if predictions is None else columns_of(predictions := repeatable(predictions))
+        columns: dict[str | None, Any] = {} if predictions is None else {None: predictions}
+        if named is not None:
+            columns = dict(named)
+        _check_pairing(answer, columns.values(), shown)
+        is_frame = named is not None and not isinstance(predictions, Mapping)
+        numbers = None if shown is None else _numbers(shown)
+        entry = _Entry(answer, (request_id, model), columns, is_frame, keys or {}, numbers)
         return self._own_sender().add(entry)
 
     def flush(self) -> LogCounts:
@@ -239,10 +249,7 @@ class _Sender:
         if len(self._waiting) >= _WAITING_MAX:
             return self._drop(entry.rows(), "this process is still connecting")
         # The caller may reuse its arrays.
-        given = entry.predictions
-        entry.predictions = (
-            {name: _copy(of) for name, of in given.items()} if isinstance(given, Mapping) else _copy(given)
-        )
+        entry.predictions = {name: _copy(values) for name, values in entry.predictions.items()}
         entry.keys = dict(entry.keys)
         self._waiting.append(entry)
         return True
@@ -269,41 +276,45 @@ class _Sender:
             )
 
 
-def _check_pairing(answer: Answer, predictions: Any, shown: Any) -> None:
+def _check_pairing(answer: Answer, predictions: Iterable[Any], shown: Any) -> None:
     """Refuses arguments that would put a prediction on the wrong row."""
-    columns = predictions.values() if isinstance(predictions, Mapping) else (predictions,)
-    index = answer._index
-    for values in columns:
-        if isinstance(values, np.ndarray) and values.shape in ((1,), (1, 1)) and len(answer) != 1:
-            raise InvalidInput(f"a prediction has 1 value for {len(answer)} rows; for the same in all, pass a scalar")
-        if index is not None and (own := index_of(values)) is not None and not own.equals(index):
-            raise InvalidInput("the predictions and the keys have different indexes; reindex them, or pass an array")
-    if len(columns) > 1:
-        check_aligned(columns)
-    if index is not None and is_a(shown, "pandas", "Index") and not np.array_equal(index, np.arange(len(index))):
+    if (index := common_index(predictions, answer._index)) is None:
+        return
+    numbers = np.arange(len(index))
+    if np.array_equal(index, numbers):
+        return
+    if is_a(shown, "pandas", "Index"):
         raise InvalidInput("shown takes row numbers, not index labels; pass keys.index.get_indexer(labels)")
+    # Without an index of its own, the answer has the row numbers as its index.
+    if answer._index is None and index.dtype.kind in "iu" and np.array_equal(np.sort(index), numbers):
+        raise InvalidInput("the index of the predictions is not in row order; use sort_index(), or pass an array")
 
 
 def _log(native: _native.Logger, entry: _Entry) -> bool:
-    predictions = entry.predictions
-    if predictions is None:
-        predictions = {}
-    elif not isinstance(predictions, Mapping):
-        predictions = {next((name for name, _ in native.predictions()), "prediction"): predictions}
-    columns = [(name, _column(name, native.type_of(name), values)) for name, values in predictions.items()]
-    keys = [(name, input_values(name, native.type_of(name) or "", [key])) for name, key in entry.keys.items()]
+    columns = []
+    for name, values in entry.predictions.items():
+        if name is None:
+            name = declared[0][0] if (declared := native.predictions()) else "prediction"
+        elif entry.is_frame and name not in (known := dict(native.predictions())):
+            raise InvalidInput(f"the log has no prediction {name}; it has {', '.join(known)}")
+        kind = native.type_of(name)
+        columns.append((name, _column(name, kind, values, len(entry.answer)) if kind else []))
+    keys = [(name, input_values(name, key_type(native.type_of(name) or ""), [key])) for name, key in entry.keys.items()]
     return native.log(entry.answer._found, entry.request, columns, keys, entry.shown)
 
 
-def _column(name: str, kind: str | None, values: Any) -> Any:
+def _column(name: str, kind: str, given: Any, rows: int) -> Any:
     """A Float64 array, or a list of the values that the extension takes."""
-    if kind is None:
-        return []
-    if isinstance(values, np.ndarray) and kind == "Float64" and values.dtype.kind in "fiub":
-        if values.ndim > 1 and values.shape[1:] != (1,):
-            raise InvalidInput(f"prediction {name} has the shape {values.shape}; pass one number for each row")
-        return values.astype(np.float64, copy=False).reshape(-1)
-    return request_inputs({name: values}, {name: kind}, None)[0]
+    values = flattened(given, kind)
+    if getattr(values, "ndim", 1) > 1 + ("Array" in kind) and kind != "Json":
+        raise InvalidInput(f"prediction {name} has the shape {values.shape}; pass one value for each row")
+    if type(values) is np.ndarray and kind == "Float64" and values.dtype.kind in "fiub":
+        column = values.astype(np.float64, copy=False).reshape(-1)
+    else:
+        column = input_values(name, kind, row_values(values, kind))
+    if len(column) == 1 != rows and "Array" not in kind and not is_single(given):
+        raise InvalidInput(f"prediction {name} has 1 value for {rows} rows; for the same in all, pass a scalar")
+    return column
 
 
 def _copy(values: Any) -> Any:
@@ -311,9 +322,9 @@ def _copy(values: Any) -> Any:
 
 
 def _request_text(request_id: object) -> str:
-    if isinstance(request_id, bool) or not isinstance(request_id, str | int | UUID | np.integer):
+    if not isinstance(text := typed(request_id, STRING_KEY), str):
         raise InvalidInput(f"the request ID is {request_id!r:.60}; expected a string, an integer or a UUID")
-    return str(request_id)
+    return str(text)
 
 
 def _numbers(shown: Iterable[int]) -> list[int]:

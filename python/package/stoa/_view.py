@@ -15,12 +15,13 @@ from ._answer import Answer
 from ._file_options import FileOptions, labels_with
 from ._imports import importing
 from ._inputs import request_inputs
-from ._keys import index_of, key_lists, microseconds
+from ._keys import indexed_keys
 from ._link import Handle
 from ._log import Log
 from ._logger import Logger
 from ._progress import Progress
 from ._unavailable import UnavailableAnswer
+from ._values import microseconds
 from .errors import InvalidInput, NotFound, Unavailable, _from_code, _from_message
 
 if TYPE_CHECKING:
@@ -86,14 +87,16 @@ class View(Handle[_native.View]):
             native, timeout = opening.result(), _time_left(deadline)
         if deprecation := native.deprecation():
             self._link.warn_deprecated(deprecation)
-        ready = native.ready_keys(keys)
-        request = None if inputs is None and now is None else self._request(keys, inputs, now)
-        lists, freshness = ready or key_lists(keys, self.keys), self._link.freshness(max_age)
+        lists, index = native.ready_keys(keys), None
+        if lists is None:
+            lists, index = indexed_keys(keys, self.keys)
+        request = None if inputs is None and now is None else self._request(inputs, index, now)
+        freshness = self._link.freshness(max_age)
         if (hub := _greenlets.current_hub()) is None:
             found = native.get(lists, timeout, freshness, request)
         else:
             found = _greenlets.read(hub, native, lists, timeout, freshness, request)
-        return Answer(self.name, found if partial else self._require_complete(found), None if ready else index_of(keys))
+        return Answer(self.name, found if partial else self._require_complete(found), index)
 
     async def get_async(
         self,
@@ -117,12 +120,11 @@ class View(Handle[_native.View]):
             self._link.warn_deprecated(deprecation)
         loop = asyncio.get_running_loop()
         reads = _reads.get(id(loop)) or _reads.setdefault(id(loop), _Reads(loop))
-        request = None if inputs is None and now is None else self._request(keys, inputs, now)
-        number = native.begin(
-            key_lists(keys, self.keys), timeout, self._link.freshness(max_age), reads.completions, request
-        )
+        lists, index = indexed_keys(keys, self.keys)
+        request = None if inputs is None and now is None else self._request(inputs, index, now)
+        number = native.begin(lists, timeout, self._link.freshness(max_age), reads.completions, request)
         found = await reads.wait(number)
-        return Answer(self.name, found if partial else self._require_complete(found), index_of(keys))
+        return Answer(self.name, found if partial else self._require_complete(found), index)
 
     def logger(self, *, max_bytes: int = 32 << 20, timeout: float = 30.0) -> Logger:
         """Returns a logger for this view's answers. The view needs `logging`. This connects, so reuse the result.
@@ -255,10 +257,10 @@ class View(Handle[_native.View]):
 
         return compare(self, keys, progress)
 
-    def _request(self, keys: Any, inputs: Any, now: datetime | None) -> "_native.Inputs":
+    def _request(self, inputs: Any, index: Any, now: datetime | None) -> "_native.Inputs":
         if not isinstance(now, datetime | None):
             raise InvalidInput(f"now is {now!r}; expected a datetime")
-        return request_inputs(inputs, self.inputs, keys), None if now is None else microseconds(now)
+        return request_inputs(inputs, self.inputs, index), None if now is None else microseconds(now)
 
     def _adopt(self, keys: dict[str, str], features: dict[str, str]) -> None:
         # A forked or unpickled view is opened by name, and must not give its model other columns.
@@ -273,7 +275,8 @@ class View(Handle[_native.View]):
         super()._adopt(keys, features)
 
     def _unavailable(self, keys: Any, cause: str, partial: bool) -> Answer:
-        answer = UnavailableAnswer(self.name, self.features, len(key_lists(keys, self.keys)[0]), cause, index_of(keys))
+        lists, index = indexed_keys(keys, self.keys)
+        answer = UnavailableAnswer(self.name, self.features, len(lists[0]), cause, index)
         if not partial:
             self._require_complete(answer._found)
         return answer

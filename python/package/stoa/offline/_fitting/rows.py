@@ -11,8 +11,8 @@ import pyarrow as pa
 
 from ... import _native
 from ..._arrow import record_batch, type_of
+from ..._columns import is_spark_frame
 from ..._inputs import input_values
-from ..._keys import is_spark_frame
 from ..._link import Link
 from ...errors import InvalidInput
 from .._training.label_values import find_inputs

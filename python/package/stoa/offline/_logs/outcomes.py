@@ -11,13 +11,12 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ..._keys import is_spark_frame
+from ..._columns import in_memory, is_spark_frame, match
 from ...errors import InvalidInput
 from .._engines.duckdb import DuckDB
 from .._queries.visibility import parse_duration
 from .._training.history_labels import LabelSource
 from .._training.history_rows import HistoryRows
-from .._training.label_values import _match
 from .._training.labels import Labels, open_labels
 from .._training.log_training_set import LogTrainingSet, OutcomeReport
 from .._training.spooled_rows import SpooledRows
@@ -63,15 +62,16 @@ def _open(logged: LoggedRows, outcomes: Outcomes, engine: DuckDB) -> tuple[Label
         raise InvalidInput("a log is joined on DuckDB; write the outcomes to Parquet, and pass their path")
     if outcomes.time is None:
         raise InvalidInput("pass the name of the outcomes' time column as time")
+    rows = outcomes.rows if isinstance(outcomes.rows, SpooledRows) else in_memory(outcomes.rows)
 
     def open_with(keys: Mapping[str, str]) -> Labels:
         view = {"name": logged.group.name, "keys": list(keys.items()), "columns": []}
-        return open_labels(outcomes.rows, view, str(outcomes.time), engine.directory)
+        return open_labels(rows, view, str(outcomes.time), engine.directory)
 
     first, optional = {REQUEST_ID: "String"}, {POSITION: "Int32", **logged.keys}
     given = open_with(first)
     names = next(given.parts()).column_names
-    more = {name: kind for name, kind in optional.items() if _match(name, names, optional)}
+    more = {name: kind for name, kind in optional.items() if match(name, names, optional)}
     # The types of keys decide how a file is parsed.
     return open_with(first | more) if more else given, [REQUEST_ID, *more]
 

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ..._inputs import to_python
 from ..._progress import Meter
 from ..._terminal import join_lines, print_text
+from ..._values import to_python
 from ...errors import InvalidInput, NotFound
 from .._erasure.pending_erasures import hide_erased
 from .._queries.visibility import Visibility

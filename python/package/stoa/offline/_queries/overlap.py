@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from ..._keys import microseconds
+from ..._values import microseconds
 from ...errors import Conflict, InvalidInput
 from .._engines.duckdb import DuckDB
 from .._tables.segments import Segments

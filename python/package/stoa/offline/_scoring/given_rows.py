@@ -6,11 +6,11 @@ from typing import Any
 
 import pyarrow as pa
 
-from ... import _keys
 from ..._arrow import type_of
-from ..._inputs import request_inputs
+from ..._columns import columns_of, common_index, in_memory, index_of, match
+from ..._inputs import request_inputs, row_values
 from ...errors import InvalidInput
-from .._training.label_values import _match, convert
+from .._training.label_values import convert
 from .._training.on_demand import Evaluator, inputs_of
 
 # They are held in memory, and Spark sends them to every executor.
@@ -19,8 +19,10 @@ _ROWS_MAX = 10_000
 
 def given_rows(view: Mapping[str, Any], other_keys: Any, inputs: Any) -> dict[str, pa.Array]:
     """Columns of equal length, by the view's names for its keys and inputs."""
-    keys, kinds = _key_columns(view, other_keys), inputs_of(view)
-    values = dict(zip(kinds, request_inputs(inputs, kinds, other_keys), strict=True))
+    given, kinds = _key_columns(view, in_memory(other_keys)), inputs_of(view)
+    index = common_index(given.values(), index_of(other_keys))
+    keys = {name: _key_array(name, given[name], kind) for name, kind in view["keys"] if name in given}
+    values = dict(zip(kinds, request_inputs(inputs, kinds, index), strict=True))
     columns = keys | values
     lengths = {len(column): name for name, column in columns.items() if len(column) != 1}
     if len(lengths) > 1:
@@ -37,26 +39,24 @@ def given_rows(view: Mapping[str, Any], other_keys: Any, inputs: Any) -> dict[st
     return {name: array if len(array) == rows else array.take([0] * rows) for name, array in arrays.items()}
 
 
-def _key_columns(view: Mapping[str, Any], given: Any) -> dict[str, pa.Array]:
+def _key_columns(view: Mapping[str, Any], given: Any) -> dict[str, Any]:
     if given is None:
         return {}
     kinds = dict(view["keys"])
-    if _keys.is_spark_frame(given) or not _keys.has_names(given):
+    if (named := columns_of(given)) is None:
         raise InvalidInput("other_keys must name its columns; pass a dict, or a pandas, polars or Arrow frame")
-    columns = _keys._columns(given, list(given[0]) if isinstance(given, list) else list(kinds))
-    names = [str(name) for name in columns]
-    found = {name: column for name in kinds if (column := _match(name, names, kinds))}
+    columns = dict(named)
+    found = {name: column for name in kinds if (column := match(name, columns, kinds))}
     # A frame can have other columns. In a dict, they are mistakes that would change which keys are listed.
-    unknown = [name for name in names if name not in found.values()]
+    unknown = [name for name in columns if name not in found.values()]
     if unknown and (isinstance(given, Mapping) or not found):
         raise InvalidInput(f"other_keys has {unknown[0]}, but {view['name']} is read by {', '.join(kinds)}")
-    _keys.check_aligned(columns[column] for column in found.values())
-    return {name: _key_array(name, _keys._plain(columns[column]), kinds[name]) for name, column in found.items()}
+    return {name: columns[column] for name, column in found.items()}
 
 
 def _key_array(name: str, values: Any, kind: str) -> pa.Array:
     try:
-        return convert(name, values if type(values) is list else [values], kind)
+        return convert(name, row_values(values, kind), kind)
     except InvalidInput as error:
         raise InvalidInput(str(error).replace("of the labels", "of other_keys", 1)) from None
 

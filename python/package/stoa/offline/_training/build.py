@@ -11,9 +11,9 @@ from datetime import date
 from typing import TYPE_CHECKING, Any
 
 from ... import _native
+from ..._columns import is_spark_frame
 from ..._file_options import LabelFile
 from ..._group import Group
-from ..._keys import is_spark_frame
 from ..._link import Link
 from ..._progress import Meter, Progress
 from ..._terminal import print_line, print_text

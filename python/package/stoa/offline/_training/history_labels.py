@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from ..._keys import is_spark_frame
+from ..._columns import is_spark_frame
 from ..._link import Link
 from ..._native import normalized_name
 from ...errors import Forbidden, InvalidInput, NotFound

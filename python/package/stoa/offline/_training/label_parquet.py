@@ -18,7 +18,6 @@ from ..._file_options import native_options
 from ..._variants import CONVERT_VARIANT, has_variant
 from ...errors import InvalidInput
 from .label_values import cast_plainly, find_columns, mapped_names
-from .on_demand import inputs_of
 
 
 def open_parquet(
@@ -102,9 +101,7 @@ def with_columns(
 def _kinds(names: list[str], view: Mapping[str, Any], time: str, renamed: Mapping[str, str] | None) -> dict[str, str]:
     """The types of the time, the keys and the inputs, by their names in the files."""
     mapped = mapped_names(names, renamed)
-    found = find_columns(mapped, view, time)
-    inputs = [(found.inputs[name], kind) for name, kind in inputs_of(view).items()]
-    return {names[mapped.index(name)]: kind for name, kind in (*found.values(), *inputs)}
+    return {names[mapped.index(name)]: kind for name, kind in find_columns(mapped, view, time).types.items()}
 
 
 def _needs_parsing(stored: pa.DataType, kind: str) -> bool:

@@ -9,8 +9,12 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ... import _frames, _keys, _native
+from ... import _native
 from ..._arrow import type_of
+from ..._columns import match
+from ..._frames import to_array
+from ..._keys import key_type
+from ..._values import TIME_TYPES, is_null, to_python, typed
 from ...errors import InvalidInput
 from .._tables.schema import TIME
 from .on_demand import inputs_of, outputs_of
@@ -24,6 +28,8 @@ class LabelColumns(dict[str, tuple[str, str]]):
 
     inputs: dict[str, str]
     """The labels' column for each input of the view."""
+    types: dict[str, str]
+    """The types of the time, the keys and the inputs, by the names of their columns."""
 
 
 def find_columns(names: Sequence[str], view: Mapping[str, Any], time: str) -> LabelColumns:
@@ -41,12 +47,13 @@ def find_columns(names: Sequence[str], view: Mapping[str, Any], time: str) -> La
     found["_time"] = _find(time, names, (), "pass the name of their time column as time"), "Timestamp"
     for at, (name, kind) in enumerate(keys.items()):
         found[f"_key_{at}"] = _find(name, names, keys, f"{view['name']} is read by {', '.join(keys)}"), kind
+    found.types = dict([*found.values(), *((found.inputs[name], kind) for name, kind in inputs_of(view).items())])
     return found
 
 
 def find_inputs(names: Sequence[str], view: Mapping[str, Any]) -> dict[str, str]:
     inputs = inputs_of(view)
-    found = {name: column for name in inputs if (column := _match(name, names, inputs | dict(view["keys"])))}
+    found = {name: column for name in inputs if (column := match(name, names, inputs | dict(view["keys"])))}
     if missing := [name for name in inputs if name not in found]:
         raise InvalidInput(f"the labels have no column {', '.join(missing)}, which {view['name']} takes as input")
     return found
@@ -67,11 +74,11 @@ def convert(name: str, values: Any, kind: str, first_row: int = 0) -> pa.Array:
     if not len(values):
         return pa.array([], type_of(kind))
     try:
-        column = _frames._column(name, values, _frames._STRING_KEY if kind == "String" else kind)
+        column = to_array(name, values, key_type(kind))
     except InvalidInput:
         # Values of several types, which a read accepts.
-        column = pd.Series(list(values), dtype=object)
-        missing = column.isna().to_numpy()
+        column = pd.Series(to_python(values), dtype=object)
+        missing = np.array([is_null(value) for value in column])
     else:
         missing = column.is_null(nan_is_null=True).to_numpy(zero_copy_only=False)
     if kind != "String":
@@ -103,7 +110,7 @@ def _convert_present(column: Any, kind: str, refuse: Callable[[int, str], Invali
         encoded = column.dictionary_encode()
     except pa.ArrowNotImplementedError:
         return _one_by_one(column.to_pylist(), kind, refuse)
-    distinct = _keys._plain(encoded.dictionary)
+    distinct = to_python(encoded.dictionary, kind)
     keys = _one_by_one(distinct, kind, lambda at, why: refuse(pc.index(encoded.indices, at).as_py(), why))
     return keys.take(encoded.indices)
 
@@ -122,14 +129,9 @@ def convert_time(name: str, values: Any, first_row: int = 0) -> pa.Array:
 
 
 def _find(name: str, names: Sequence[str], taken: Collection[str], fix: str) -> str:
-    if (found := _match(name, names, taken)) is None:
+    if (found := match(name, names, taken)) is None:
         raise InvalidInput(f"the labels have no column {name}, only {', '.join(names) or 'none'}; {fix}")
     return found
-
-
-def _match(name: str, names: Sequence[str], taken: Collection[str]) -> str | None:
-    alike = [one for one in names if one not in taken and _native.normalized_name(one) == _native.normalized_name(name)]
-    return name if name in names else alike[0] if len(alike) == 1 else None
 
 
 def cast_plainly(column: pa.Array, kind: str) -> pa.Array | None:
@@ -155,12 +157,8 @@ def cast_plainly(column: pa.Array, kind: str) -> pa.Array | None:
 
 
 def _one_by_one(values: list[Any], kind: str, refuse: Callable[[int, str], InvalidInput]) -> pa.Array:
-    if kind in ("Date", "Timestamp"):
-        for at, value in enumerate(values):
-            try:
-                values[at] = _keys._time(value, kind, "", at)
-            except InvalidInput:
-                raise refuse(at, f"{value!r} is not of type {kind}") from None
+    if kind in TIME_TYPES:
+        values = [typed(value, kind) for value in values]
     keys, why = _native.convert_keys(kind, values)
     if why:
         raise refuse(len(keys), why)

@@ -3,11 +3,15 @@
 import os
 import re
 import warnings
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from datetime import date
+from decimal import Decimal
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from stat import S_ISDIR
+from types import NoneType
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -17,12 +21,12 @@ import pyarrow.compute as pc
 import pyarrow.dataset
 import pyarrow.parquet as pq
 
-from ... import _frames
 from ..._answer import pandas_of
+from ..._columns import flattened, frame_columns, in_memory, is_single
 from ..._file_options import LabelFile
-from ..._inputs import to_python
-from ..._keys import is_a
+from ..._frames import ARROW_ERRORS, to_array, typed_column
 from ..._terminal import escape_line
+from ..._values import to_python
 from ...errors import InvalidInput, NotFound, StoaError, _in_python_terms
 from .._tables.storage import Storage
 from .export import PandasColumns, decode_categoricals, extension_columns, nullable_dtype, with_pandas_types
@@ -38,6 +42,8 @@ _KEY_ROWS = 1 << 20
 _PART_ROWS = 1 << 16
 # The stack level of the call of `View.training_set`, from `_open_file`.
 _CALLER = 8
+# pyarrow keeps the values of a column whose objects are all of one of these classes.
+_KEPT_CLASSES = (int, float, Decimal, str, bytes, date, np.number, np.bool_)
 _UNNAMED_INDEX = re.compile(r"__index_level_\d+__")
 
 
@@ -98,10 +104,11 @@ class Labels:
     def values(self, name: str) -> Iterator[Any]:
         """The values of an input, as Python objects."""
         name = self.columns.inputs[name]
+        kind = self.columns.types[name]
         for part in self._parts_with(name):
             column = part[name]
             for start in range(0, len(column), BATCH_ROWS):
-                yield from to_python(getattr(column, "iloc", column)[start : start + BATCH_ROWS])
+                yield from to_python(getattr(column, "iloc", column)[start : start + BATCH_ROWS], kind)
 
     def _without_nulls(self, names: list[str]) -> list[str]:
         for part in self.stored_parts():
@@ -130,19 +137,17 @@ def open_labels(given: Any, view: Mapping[str, Any], time: str, scratch: Path) -
         given = given.to_frame()
     if isinstance(given, pd.DataFrame):
         return _FrameLabels(given, view, time)
-    if is_a(given, "polars", "LazyFrame"):
-        given = given.collect()
+    given = in_memory(given)
     if isinstance(given, list | tuple) and not given:
         given = {name: [] for name in (*dict(view["keys"]), *inputs_of(view), time)}
-    columns = list(_frames._columns(given, lambda _: None))
+    columns = frame_columns(given)
     found = find_columns([name for name, _ in columns], view, time)
-    kinds = dict(found.values())
-    lengths = {len(values): name for name, values in columns if not _is_scalar(values)}
+    lengths = {len(values): name for name, values in columns if not is_single(values)}
     if len(lengths) > 1:
         sizes = ", ".join(f"{name} has {rows}" for rows, name in lengths.items())
         raise InvalidInput(f"the columns of the labels differ in length: {sizes}")
     rows = next(iter(lengths), 1)
-    arrays = {name: _array(name, [one] * rows if _is_scalar(one) else one, kinds.get(name)) for name, one in columns}
+    arrays = {name: _array(name, [one] * rows if is_single(one) else one, found) for name, one in columns}
     metadata = given.schema.metadata if isinstance(given, pa.Table) else None
     return _TableLabels(pa.table(arrays, metadata=metadata), found)
 
@@ -247,11 +252,14 @@ class _FrameLabels(Labels):
         return self._frame
 
     def stored_parts(self) -> Iterator[pa.Table]:
-        frame, kinds = self._frame.rename(columns=str), dict(self.columns.values())
-        for name, values in self._frame.items():
-            if values.dtype == object and name in kinds and _is_mixed(values):
-                keys = convert(name, values, kinds[name])
-                frame[name] = (pandas_of(pa.table({name: keys}))[name] if keys.null_count else keys.to_pandas()).array
+        frame = self._frame.rename(columns=str)
+        for name, values in frame.items():
+            if isinstance(column := _storable(name, values, self.columns), pa.Array):
+                frame[name] = (
+                    pandas_of(pa.table([column], [name]))[name] if column.null_count else column.to_pandas()
+                ).array
+            elif column is not values:
+                frame[name] = pd.Series(column, dtype=getattr(column, "dtype", object)).array
         try:
             yield pa.Table.from_pandas(frame, preserve_index=bool(self._levels) or None)
         except (pa.ArrowException, OverflowError) as error:
@@ -337,29 +345,41 @@ def _for_caller(message: str, file: LabelFile, local: str) -> str:
     return message if file.has_flags else _in_python_terms(message, {})
 
 
-def _array(name: str, values: Any, kind: str | None) -> Any:
-    """A column as it was given, if Arrow has a type for it."""
-    if isinstance(values, pa.Array | pa.ChunkedArray):
-        return values
-    if is_a(values, "polars", "Series"):
-        if str(values.dtype) not in ("Object", "Int128", "UInt128"):
-            return values.to_arrow()
-        values = values.to_list()
-    if isinstance(values, np.ndarray) and values.ndim > 1:
-        values = list(values)
-    if kind and getattr(values, "dtype", object) == object and _is_mixed(values):  # noqa: E721
-        return convert(name, values, kind)
+def _array(name: str, values: Any, columns: LabelColumns) -> Any:
+    column = _storable(name, flattened(values, columns.types.get(name, "any")), columns)
     try:
-        return pa.array(values)
-    except (pa.ArrowException, ValueError, TypeError, OverflowError) as error:
+        return column if isinstance(column, pa.Array | pa.ChunkedArray) else pa.array(column)
+    except ARROW_ERRORS as error:
         raise InvalidInput(f"column {name} of the labels: {error}") from None
 
 
-def _is_mixed(values: Any) -> bool:
-    """Whether Arrow might refuse or change these keys."""
-    kinds = {type(value) for value in values if value is not None}
-    return len(kinds) > 1 or any(kind.__name__ in ("UUID", "datetime64", "NAType", "NaTType") for kind in kinds)
+def _storable(name: str, values: Any, columns: LabelColumns) -> Any:
+    """A column as it was given, unless pyarrow would refuse or change its values. Then they are converted."""
+    if (column := typed_column(values)) is not None:
+        return column
+    if isinstance(values, np.ndarray) and values.ndim > 1:
+        values = list(values) if type(values) is np.ndarray else to_python(values)
+    elif not isinstance(values, pd.Series):
+        values = to_python(values)
+    cells = values.dropna() if isinstance(values, pd.Series) else values
+    if key_kind := dict(columns.values()).get(name):
+        return values if _are_alike(values) else convert(name, values, key_kind)
+    if _are_alike(cells) or _are_plain_arrays(cells):
+        return values
+    if kind := columns.types.get(name):
+        return to_array(name, values, kind)
+    if date in map(type, cells):
+        return to_array(name, values, "any")
+    # Other objects, such as dicts and UUIDs, keep the type that pyarrow gives them.
+    return [cell if type(cell) is np.ndarray or isinstance(cell, np.number) else to_python(cell) for cell in values]
 
 
-def _is_scalar(value: Any) -> bool:
-    return isinstance(value, str | bytes) or not hasattr(value, "__len__")
+def _are_alike(values: Iterable[Any]) -> bool:
+    classes = set(map(type, values)) - {NoneType}
+    return len(classes) <= 1 and all(issubclass(own, _KEPT_CLASSES) and own is not type(pd.NaT) for own in classes)
+
+
+def _are_plain_arrays(values: Collection[Any]) -> bool:
+    if not set(map(type, values)) <= {list, np.ndarray, NoneType}:
+        return False
+    return _are_alike(chain.from_iterable(cell for cell in values if type(cell) is list))
