@@ -114,6 +114,7 @@ pub use stream::{
 };
 pub use write::buffered_writer::{BufferStatus, BufferedWriter};
 pub use write::group_writer::{BatchResult, GroupWriter, WriteRow, WriterOptions};
+pub use write::kept_rows::KeptRows;
 pub use write::row_writer::{BufferError, BufferOptions, FailedRows, RowWriter};
 pub use write::stream_writer::{StreamEvent, StreamWriter};
 pub use write::writer::{Group, OnLostAnswer, WriteOptions};

@@ -1,5 +1,6 @@
 //! A feature group: its definition, writes and deletes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use stoa_protocol::MapVersion;
 
 use crate::definition::GroupDefinition;
 use crate::engine::{Engine, ProcessLocal};
-use crate::error::{invalid, of_admin, of_write};
+use crate::error::{exception, invalid, of_admin, of_write};
 use crate::frame::with_frame;
 use crate::keys::{KeyReader, Keys};
 use crate::load::{self, Outcome};
@@ -142,12 +143,35 @@ impl Group {
 
     /// Says how many rows were older than what stands.
     fn put(&self, py: Python<'_>, features: Vec<String>, keys: Keys<'_>, events: Vec<Event<'_>>) -> PyResult<usize> {
+        let names: Vec<&str> = features.iter().map(String::as_str).collect();
+        Ok(self.send(py, &names, &keys, events)?.1.len())
+    }
+
+    /// Deletes rows as of `time_us`, which is from `now_us`. Raises `Conflict` if one of them stays.
+    fn delete_now(&self, py: Python<'_>, keys: Keys<'_>, time_us: i64) -> PyResult<()> {
+        let events = vec![(time_us, 0, None); keys.first().map_or(0, |list| list.len())];
+        let (deletes, older) = self.send(py, &[], &keys, events)?;
+        match self.engine.wait(py, self.group.kept_rows(&deletes, &older, WRITE_DEADLINE))? {
+            Some(kept) => Err(exception("Conflict", None, format!("{}: {kept}", self.group.definition().full_name()))),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Group {
+    /// Returns the rows, and the indexes of those that were older than what stands.
+    fn send(
+        &self,
+        py: Python<'_>,
+        names: &[&str],
+        keys: &Keys<'_>,
+        events: Vec<Event<'_>>,
+    ) -> PyResult<(Vec<WriteRow>, BTreeSet<usize>)> {
         // No session: partitions keep only a few, and loads need them.
         // Resending is safe because rows carry their event times and cannot overwrite newer values.
         let options = WriterOptions { deadline: WRITE_DEADLINE, session: None, on_lost_answer: OnLostAnswer::Resend };
-        let names: Vec<&str> = features.iter().map(String::as_str).collect();
-        let writer = self.group.writer(&names, options).map_err(of_write)?;
-        let rows = self.rows(&names, &keys, events)?;
+        let writer = self.group.writer(names, options).map_err(of_write)?;
+        let rows = self.rows(names, keys, events)?;
         let group = &*self.group;
         let write = async {
             // Leaders would reject only their own batches. They still decide if this handle's checks are outdated.
@@ -158,12 +182,14 @@ impl Group {
             }
             writer.write_rows(&rows).await
         };
-        let batches = self.engine.wait(py, write)?.map_err(of_write)?;
-        batches.into_iter().map(|batch| Ok(batch.result.map_err(of_write)?.older.len())).sum()
+        let mut older = BTreeSet::new();
+        for batch in self.engine.wait(py, write)?.map_err(of_write)? {
+            let answer = batch.result.map_err(of_write)?;
+            older.extend(answer.older.iter().filter_map(|at| batch.rows.get(*at as usize)).map(|row| *row as usize));
+        }
+        Ok((rows, older))
     }
-}
 
-impl Group {
     fn rows(&self, names: &[&str], keys: &Keys<'_>, events: Vec<Event<'_>>) -> PyResult<Vec<WriteRow>> {
         let (group, mut rows) = (self.group.definition(), Vec::with_capacity(events.len()));
         let places = group.places();

@@ -1,7 +1,7 @@
 """Frames of every supported kind are written correctly, or rejected with the cause."""
 
 import asyncio
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -140,6 +140,19 @@ def test_a_client_reads_its_own_deletes(define: Define) -> None:
         assert view.get([key, key + 1]).status("x") == ["not_found", "present"]
     with pytest.warns(UserWarning, match="newer events"):
         group.delete([99], at=NOON)
+
+
+def test_a_delete_as_of_now_raises_if_a_row_stays(define: Define) -> None:
+    group, view = define({"x": "Int8", "y": "Int8"}, event_time="ts")
+    group.write({"id": [1, 2], "ts": [NOON] * 2, "x": [1, 1]})
+    group.write({"id": [2, 3], "ts": [datetime.now(UTC) + timedelta(minutes=4)] * 2, "y": [2, 2]})
+    for keys in [1, 2], [3]:
+        with pytest.raises(stoa.Conflict, match="1 of the rows are newer") as refusal:
+            group.delete(keys)
+        assert view.get(keys, max_age=0).to_dict()["y"][-1] == 2
+        group.delete(keys, at=datetime.fromisoformat(str(refusal.value).split()[-1]))
+    group.delete([1, 2, 3])
+    assert view.get([1, 2, 3], max_age=0).status("y") == ["not_found"] * 3
 
 
 def test_rows_that_no_read_shows_are_warned_of(define: Define) -> None:

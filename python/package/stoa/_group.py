@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Any, Literal, Unpack
 
 from . import _native
 from ._buffered_writer import BufferedWriter
+from ._columns import columns_of, in_memory, is_arrow_stream, is_spark_frame, repeatable
 from ._greenlets import blocking
 from ._imports import importing
-from ._keys import has_names, is_arrow_stream, is_spark_frame, key_lists, microseconds, repeatable
+from ._keys import key_lists
 from ._link import Handle
 from ._load_job import write_nothing
 from ._loads import Load, list_loads
@@ -21,6 +22,7 @@ from ._progress import Meter, Progress
 from ._reports import WriteReport, check_warnings
 from ._rollback import RollbackReport, roll_back
 from ._streams import Changes, Scan
+from ._values import microseconds
 from ._write import (
     WriteOptions,
     check_table_options,
@@ -88,16 +90,22 @@ class Group(Handle[_native.Group]):
             meter.is_cancelled = True
 
     def delete(self, keys: Any, *, at: datetime | None = None) -> None:
-        """Deletes rows. `keys` is as for `View.get`. Values with an event time after `at` (default: now) are kept."""
-        keys = repeatable(keys)
+        """Deletes rows. `keys` is as for `View.get`. Values with an event time after `at` are kept.
+
+        Without `at`, raises `Conflict` if a row stays because it is dated in the future. The others are deleted.
+        """
+        keys = in_memory(keys)
 
         def delete(native: _native.Group) -> int:
-            if list(self.keys) != self._key_names and not has_names(keys):
+            if list(self.keys) != self._key_names and columns_of(keys) is None:
                 raise self._other_keys()
             lists, time = key_lists(keys, self.keys), microseconds(at) if at else blocking(native.now_us)
             try:
                 if self._was_online(native):
-                    return blocking(native.put, [], lists, [(time, 0, None)] * len(lists[0]))
+                    if at:
+                        return blocking(native.put, [], lists, [(time, 0, None)] * len(lists[0]))
+                    blocking(native.delete_now, lists, time)
+                    return 0
             except StoaError as error:
                 if not is_offline_refusal(error):
                     raise
@@ -107,8 +115,10 @@ class Group(Handle[_native.Group]):
             offline_write.delete(self, lambda current: _native.delete_batches(current, lists, time))
             return 0
 
-        newer = self._retry_if_outdated(delete)
-        self._link.note_write(self.name)
+        try:
+            newer = self._retry_if_outdated(delete)
+        finally:
+            self._link.note_write(self.name)
         if newer:
             warnings.warn(f"{self.name}: {newer} rows have newer events and were kept; use a later `at`", stacklevel=2)
 
@@ -216,7 +226,7 @@ class Group(Handle[_native.Group]):
     def _write(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
         check_table_options(frame, options)
         try:
-            report = self._route(frame, meter, options)
+            report = self._route(repeatable(frame), meter, options)
         finally:
             # This ends a write that has outlived its greenlet.
             meter.is_cancelled = True

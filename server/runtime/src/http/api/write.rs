@@ -202,6 +202,9 @@ fn parse_row(at: usize, json: &RawValue) -> Result<Row<'_>, Problem> {
 }
 
 /// Delete rows
+///
+/// Without `at`, the request fails with `Conflict` if a row stays because it is dated in the future. The other rows are
+/// deleted.
 #[utoipa::path(post, path = "/v1/groups/{project}/{name}/delete", tag = "rows", params(NamePath), request_body = DeleteRequest,
     responses((status = 200, description = "Deleted", body = Written)))]
 pub(super) async fn delete_rows(input: Input) -> ApiResult<Written> {
@@ -223,10 +226,21 @@ async fn delete(Input(caller, path, payload): Input) -> ApiResult<Written> {
     let key = |row| (0..keys.columns().len()).map(|column| keys.value(row, column).clone()).collect();
     let rows: Vec<_> =
         (0..keys.len()).map(|row| WriteRow { key: key(row), event_time, sequence: 0, values: None }).collect();
-    let (writer, mut outcome) = (open(&caller, &group).writer(&[], options(&caller)?)?, Outcome::default());
+    let target = open(&caller, &group);
+    let (writer, mut outcome) = (target.writer(&[], options(&caller)?)?, Outcome::default());
     let results = writer.check_rows(&rows).await?;
     context.set_may_have_written(None);
     outcome.add(&group, 0, writer.write_rows(&rows).await.map_err(Problem::from))?;
+    if request.at.is_none() {
+        // The lookup must leave time for the response.
+        let deadline = context.time_left(DEADLINE_DEFAULT).unwrap_or_default() / 2;
+        let older = outcome.older.iter().map(|row| *row as usize).collect();
+        if let Some(kept) = target.kept_rows(&rows, &older, deadline).await {
+            let mut problem = Problem::new(ErrorCode::Conflict, kept.to_string());
+            problem.may_have_written = Some(true);
+            return Err(problem);
+        }
+    }
     Ok(outcome.finish(results))
 }
 
