@@ -2,6 +2,8 @@
 
 import warnings
 from collections.abc import Callable
+from functools import partial
+from itertools import product
 from typing import Any
 
 import pyarrow as pa
@@ -9,6 +11,7 @@ import pyarrow as pa
 import documents
 import stoa
 from node_processes import stop
+from recovery_cluster import Cluster
 from stoa.encoders import Hash
 from waiting import poll
 
@@ -22,6 +25,7 @@ Row = tuple[int | None, int | None, float]
 """A logged key, value and prediction."""
 
 BUYER, ERASED = KEYS[1], KEYS[-1]
+EVENTS_AFTER_LOGGING = "nothing", "restart", "archiver_down", "forget", "replicas_move"
 
 
 def _has_history(model: Model, group: str) -> bool:
@@ -29,16 +33,19 @@ def _has_history(model: Model, group: str) -> bool:
 
 
 def _can_log(model: Model, group: str, meanwhile: str) -> bool:
-    return _has_history(model, group) and (meanwhile != "forget" or "erasure" in model.themes)
+    return _has_history(model, group) and (meanwhile not in ("forget", "replicas_move") or "erasure" in model.themes)
 
 
-@action(GROUPS, ("nothing", "restart", "archiver_down", "forget"), theme="models", weight=3, when=_can_log)
+@action(GROUPS, EVENTS_AFTER_LOGGING, theme="models", weight=3, when=_can_log)
 def log_requests(world: World, group: str, meanwhile: str) -> None:
     """The log and its training set have each shown row once, as it was served, unless its customer is erased."""
     model, cluster = world.model, world.owner(group)
     name = _new_view(world, group, logging=True)
     view = _eventually(world, lambda: world.client.view(f"{name}@1"))
-    if meanwhile == "archiver_down":
+    if meanwhile == "replicas_move":
+        # A new replica starts from a snapshot only if the log has been compacted.
+        usage.forget(world, ERASED, "--purge")
+    if meanwhile in ("archiver_down", "replicas_move"):
         stop(world.workers.pop((cluster.name, "archiver")))
     shown = [*KEYS[:0:-1], len(KEYS)]
     with _eventually(world, lambda: view.logger(timeout=60)) as logger:
@@ -53,6 +60,9 @@ def log_requests(world: World, group: str, meanwhile: str) -> None:
         remedies.heal(world)
     elif meanwhile == "forget":
         usage.forget(world, ERASED)
+    elif meanwhile == "replicas_move":
+        _replace_replicas(world, cluster)
+        world.start_workers()
 
     served, keys = [*model.column(group, "n"), None], [*KEYS, None]
     expected = [(keys[row], served[row], row / 2) for row in shown if not (meanwhile == "forget" and row == ERASED)]
@@ -63,6 +73,17 @@ def log_requests(world: World, group: str, meanwhile: str) -> None:
     _check_training_set(world, view, expected)
     _check_skew(world, group, view, len(expected))
     world.apply()
+
+
+def _replace_replicas(world: World, cluster: Cluster) -> None:
+    """Rebuilds every replica from a snapshot that is newer than the logged rows."""
+    # The purge of an unused key takes the snapshots, and then waits for the archiver.
+    world.run(world.home, "forget", "customer", f"customer_id=-{world.model.serial}", "--yes", "--purge", "--wait", 1)
+    status = partial(world.must, cluster, "forget", "status")
+    if "has not acknowledged" not in poll(status, lambda status: "has not acknowledged" in status, world.patience):
+        raise Violation(Invariant.HEALTH, f"the purge does not wait for the archiver: {world.transcript[-1]}")
+    for row, node in product(cluster.partition_rows(), cluster.nodes):
+        world.must(cluster, "replica", "replace", "--partition", row[1].strip(), "--node", node, "--wait", 120)
 
 
 def _check_training_set(world: World, view: stoa.View, logged: list[Row]) -> None:
