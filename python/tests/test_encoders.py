@@ -428,6 +428,15 @@ def test_vocabularies_are_served_up_to_their_limits(client, define):
         client.apply(replace(fitted, version=4, tables={"word_columns": list(map(str, range(10_001)))}))
 
 
+def test_a_fit_names_the_limits_of_a_view_on_all_its_tables(view, training):
+    many = [Ordinal("stock", categories=range(10_000), name=f"e{at}") for at in range(10)]
+    assert sum(map(len, view.fit(training, many).tables.values())) == 100_000
+    with pytest.raises(stoa.InvalidInput, match="with cost, .* 100,001 values .* can have 100,000 values"):
+        view.fit(training, [*many, Buckets("cost", edges=[1])])
+    with pytest.raises(stoa.InvalidInput, match="with color, .* in 1 MiB"):
+        view.fit(training, [Ordinal("color", categories=[f"{n:1000}" for n in range(1100)])])
+
+
 def test_mistakes_are_refused_with_their_cause(client, view, training):
     for encoders, rows, cause in [
         ([], None, "no encoders"),

@@ -153,7 +153,10 @@ class Column:
         return found
 
 
-def literal(value: float | str | None) -> str:
-    if value is None:
-        return "NULL"
+def table_text(values: Sequence[float | str | None]) -> str:
+    """A table of constants in the form that the catalog stores."""
+    return ",".join("NULL" if value is None else literal(value) for value in values)
+
+
+def literal(value: float | str) -> str:
     return "'" + value.replace("'", "''") + "'" if isinstance(value, str) else repr(value)

@@ -9,7 +9,7 @@ from ... import _native
 from ..._arrow import record_batch
 from ...definitions import OnDemandFeature
 from .._training.on_demand import _encode
-from .columns import Column, literal
+from .columns import Column, table_text
 from .distribution import Distribution
 
 # This many of the longest strings stay within the evaluator's limit on results.
@@ -20,7 +20,7 @@ _TYPES = {"string": "String", "integer": "Int64", "float": "Float64"}
 def is_constant(feature: OnDemandFeature, tables: Mapping[str, Sequence[Any]], column: Column) -> bool:
     """Whether the feature has at most one value other than null. It may use only this column and these tables."""
     entries = [[feature.name, feature.expression]]
-    entries += [[f"table:{name}", ",".join(map(literal, values))] for name, values in tables.items()]
+    entries += [[f"table:{name}", table_text(values)] for name, values in tables.items()]
     definition, is_known = {"inputs": [], "features": [], "entries": entries}, False
     for found in column.samples():
         if _varies(definition, column, found):

@@ -10,11 +10,12 @@ import numpy as np
 from ..._inputs import to_python
 from ...encoders import Buckets, Encoder, Hash, Impute, MinMaxScale, OneHot, Ordinal, RobustScale, StandardScale
 from ...errors import InvalidInput
-from .columns import Column, Columns
+from .columns import Column, Columns, table_text
 from .distribution import Distribution
 
 # The limits of the expression engine.
 TABLE_VALUES_MAX, ONE_HOT_COLUMNS_MAX, HASH_BUCKETS_MAX, NAME_LENGTH_MAX = 10_000, 256, 1 << 24, 64
+VIEW_TABLE_VALUES_MAX, VIEW_TABLE_BYTES_MAX = 100_000, 1 << 20
 # Narrower quantile buckets are merged.
 _BUCKET_WIDTH_MIN = 1e-8
 _EPSILON = sys.float_info.epsilon
@@ -26,6 +27,7 @@ class Expressions:
     def __init__(self, columns: Columns, taken: Collection[str]) -> None:
         self._columns, self._taken = columns, taken
         self.tables: dict[str, list[Any]] = {}
+        self._table_values = self._table_bytes = 0
 
     def of(self, encoder: Encoder) -> str:
         match encoder:
@@ -87,6 +89,14 @@ class Expressions:
         return f"one_hot({sql}, {self._table(column, 'columns', list(categories))})"
 
     def _table(self, column: Column, suffix: str, values: list[Any]) -> str:
+        self._table_values += len(values)
+        self._table_bytes += len(table_text(values).encode())
+        if self._table_values > VIEW_TABLE_VALUES_MAX or self._table_bytes > VIEW_TABLE_BYTES_MAX:
+            raise InvalidInput(
+                f"with {column.name}, the categories and edges have {self._table_values:,} values in "
+                f"{self._table_bytes:,} bytes, and a view can have {VIEW_TABLE_VALUES_MAX:,} values in "
+                f"{VIEW_TABLE_BYTES_MAX >> 20} MiB. Use Hash or a chained lookup for some features"
+            )
         name, number = suffixed(column.name, suffix), 1
         while name in self._taken or name in self.tables:
             number += 1
