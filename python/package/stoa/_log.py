@@ -11,6 +11,7 @@ from ._file_options import FileOptions, labels_with
 from ._imports import importing
 from ._link import Link
 from ._progress import Progress
+from ._temporary import using_temporary_space
 
 if TYPE_CHECKING:
     from .offline._logs.skew import Skew
@@ -126,7 +127,7 @@ class Log:
 
         drawn = sample(LoggedRows(self._link, self.view, Options.recent(start, end, model, progress)), ())
         against = against if "/" in against else f"{self.view.partition('/')[0]}/{against}"
-        with tempfile.NamedTemporaryFile("w", prefix="stoa-") as file:
+        with using_temporary_space(), tempfile.NamedTemporaryFile("w", prefix="stoa-") as file:
             json.dump(drawn, file)
             file.flush()
             arguments = ["statistics", f"--against={against}", f"--log-sample={file.name}", "--json", "--", self.view]

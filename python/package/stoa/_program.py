@@ -2,13 +2,13 @@
 
 import json
 import subprocess
-import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from ._settings import Settings
+from ._temporary import message_file
 from .errors import InvalidInput, StoaError, Unavailable, _from_code, _in_python_terms
 
 PROGRAM = Path(__file__).with_name("bin") / "stoa"
@@ -43,9 +43,7 @@ class ProcessResult:
 def run(settings: Settings, arguments: Sequence[str], poll: Callable[[], None] = lambda: None) -> ProcessResult:
     """Calls `poll` periodically and after the program exits. Any exception, including one from `poll`, kills it."""
     with ExitStack() as stack:
-        output, errors, failure = (
-            stack.enter_context(tempfile.NamedTemporaryFile("r+", encoding="utf-8", errors="replace")) for _ in range(3)
-        )
+        output, errors, failure = (stack.enter_context(message_file()) for _ in range(3))
         environment = settings.environment() | {"STOA_ERROR_FILE": failure.name}
         process = subprocess.Popen(
             [PROGRAM, *arguments], stdin=subprocess.DEVNULL, stdout=output, stderr=errors, env=environment

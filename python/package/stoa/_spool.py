@@ -13,6 +13,7 @@ import pyarrow.parquet as pq
 from . import _native
 from ._encodings import _list_of
 from ._reports import BadRow, WriteReport
+from ._temporary import using_temporary_space
 from ._write import WriteOptions, _bad_rows, to_batch
 from .errors import BadRows, StoaError
 
@@ -46,7 +47,8 @@ def load_stream[Report: WriteReport | BackfillReport](
     with TemporaryDirectory(prefix="stoa-") as directory:
         path = os.path.join(directory, "arrow-stream.parquet")
         batches = (to_batch(group, table, options) for table in chain([head, more], rows.rest(count)))
-        _write_parquet(path, sample.schema, batches, "snappy")
+        with using_temporary_space():
+            _write_parquet(path, sample.schema, batches, "snappy")
         try:
             return _counted_from_zero(load(path), options)
         except BadRows as error:

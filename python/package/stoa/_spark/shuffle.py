@@ -14,6 +14,8 @@ import numpy as np
 import pyarrow as pa
 from numpy.typing import NDArray
 
+from .._temporary import using_temporary_space
+
 # The maximum number of parts in a load. Each part takes one of the 1,024 writer sessions that a partition remembers.
 BUCKETS = 64
 HASH_BITS = 64 - (BUCKETS - 1).bit_length()
@@ -61,7 +63,7 @@ class Packer:
 def unpack(pieces: Iterable[pa.RecordBatch]) -> dict[int, list[pa.Table]]:
     """The runs of each bucket, mapped from a temporary file. The pieces must be in order of position."""
     runs: dict[int, list[pa.Table]] = {}
-    with TemporaryFile(prefix="stoa-") as file:
+    with using_temporary_space(), TemporaryFile(prefix="stoa-") as file:
         for batch in pieces:
             file.writelines(batch["data"].to_pylist())
         file.flush()

@@ -18,6 +18,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from ..._progress import Meter
+from ..._temporary import using_temporary_space
 from ...errors import InvalidInput, StoaError, Unavailable
 from .._tables.files import DataFile
 from .._tables.table import Table
@@ -40,6 +41,7 @@ class DuckDB:
 
     in_row_order = "ORDER BY _row"
 
+    @using_temporary_space()
     def __init__(self, memory_limit: int | str | None = None, meter: Meter | None = None) -> None:
         self._memory_bytes = _parse_memory(memory_limit)
         self._meter = meter or Meter(False)
@@ -82,6 +84,7 @@ class DuckDB:
             yield next(parts, reader.schema.empty_table())
             yield from parts
 
+    @using_temporary_space()
     def scan(self, table: Table, files: Sequence[DataFile], columns: Sequence[str]) -> str:
         if table.storage.is_local:
             paths: list[str | Path] = [table.storage.uri_of(file.path) for file in files]

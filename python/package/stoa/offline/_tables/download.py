@@ -9,6 +9,7 @@ from typing import IO
 
 import pyarrow.parquet as pq
 
+from ..._temporary import using_temporary_space
 from .files import DataFile
 
 # A file up to this size takes one request.
@@ -42,6 +43,7 @@ def download(read: ReadRange, files: Sequence[DataFile], columns: Collection[str
         copiers.shutdown(wait=False)
 
 
+@using_temporary_space()
 def _copy(read: ReadRange, file: DataFile, columns: Collection[str], requests: ThreadPoolExecutor) -> IO[bytes]:
     copy = tempfile.TemporaryFile(prefix="stoa-")  # noqa: SIM115
 

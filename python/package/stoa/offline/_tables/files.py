@@ -6,6 +6,7 @@ import tempfile
 import time
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import IO, Any
 
@@ -15,6 +16,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from deltalake.transaction import AddAction, RemoveAction
 
+from ..._temporary import using_temporary_space
 from .schema import MONTH, TIME, conform
 from .storage import Storage
 
@@ -142,6 +144,7 @@ class FileWriter:
         while self._written:
             self._storage.delete(self._written.pop().path)
 
+    @using_temporary_space()
     def _flush(self) -> None:
         buffer, self._buffer, self._buffered_bytes = self._buffer, [], 0
         for month, rows in _by_month(buffer):
@@ -155,6 +158,7 @@ class FileWriter:
             elif len(sizes) > _OPEN_FILES_MAX:
                 self._finish(month)
 
+    @using_temporary_space()
     def _finish(self, month: str) -> None:
         file = self._open.pop(month)
         path = f"{MONTH}={month}/{self._prefix}{uuid.uuid4().hex}-e{self._erasures}.parquet"
@@ -183,8 +187,9 @@ class _OpenFile:
 
     def __del__(self) -> None:
         # This handles an abandoned file. Its writer would otherwise fail on the closed file.
-        self.parquet.close()
-        self.temporary.close()
+        # After a failed write, closing fails too, and raises `ValueError` if the file has been closed.
+        with suppress(OSError, ValueError), self.temporary:
+            self.parquet.close()
 
     def write(self, rows: pa.Table) -> None:
         self.parquet.write_table(rows, _ROW_GROUP_ROWS_MAX)

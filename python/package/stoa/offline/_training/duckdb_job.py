@@ -10,6 +10,7 @@ import duckdb
 import pyarrow.parquet as pq
 
 from ..._progress import Meter
+from ..._temporary import using_temporary_space
 from .._engines.duckdb import DuckDB, parquet_relation
 from .._queries.visibility import Visibility
 from .._tables.pins import Pin
@@ -117,6 +118,7 @@ class DuckDBJob:
         keys = named_keys(self._engine, self._view, dict(self._view["keys"]))
         return f"SELECT {', '.join(keys)}, r.* FROM {self.table.relation} l POSITIONAL JOIN {self._joined.relation} r"
 
+    @using_temporary_space()
     def _write_labels(self) -> Path:
         path, parts = self._engine.directory / "labels.parquet", map(decode_categoricals, self._labels.stored_parts())
         first = next(parts)

@@ -16,6 +16,7 @@ import pyarrow.parquet as pq
 
 from ..._os import sync
 from ..._progress import Meter, Progress
+from ..._temporary import using_temporary_space
 from ...errors import InvalidInput
 from .._tables.storage import Storage, sync_path
 
@@ -102,7 +103,7 @@ def with_pandas_types(schema: pa.Schema, given: PandasColumns) -> pa.Schema:
 def _uploaded(target: str) -> Iterator[IO[bytes]]:
     directory, _, name = target.rpartition("/")
     storage = Storage(directory)
-    with tempfile.TemporaryFile() as file:
+    with using_temporary_space(), tempfile.TemporaryFile() as file:
         yield file
         file.seek(0)
         storage.write(name, file)

@@ -9,8 +9,10 @@ import pyarrow as pa
 
 from ... import _native
 from ..._arrow import record_batch, type_of
+from ..._columns import match
 from ..._file_options import native_options
-from .label_values import _match, mapped_names
+from ..._temporary import using_temporary_space
+from .label_values import mapped_names
 from .on_demand import inputs_of
 
 
@@ -22,7 +24,7 @@ def read_csv(
     wanted = view["name"], view["keys"], time, list(inputs_of(view).items())
     # The loader maps only to keys, the time and inputs. Other columns are just renamed.
     known, renamed = [*dict(view["keys"]), time, *inputs_of(view)], options.get("map") or {}
-    mapped = {column: target for column, name in renamed.items() if (target := _match(name, known, ()))}
+    mapped = {column: target for column, name in renamed.items() if (target := match(name, known, ()))}
     native = native_options({**options, "map": mapped})
     found = _native.read_csv_labels(path, wanted, native, lambda one: chunks.append(record_batch(one)))
     if found is None:
@@ -34,6 +36,7 @@ def read_csv(
     return pa.table(arrays, mapped_names([name for name, *_ in columns], renamed)), notes
 
 
+@using_temporary_space()
 def decompressed(path: str, scratch: Path) -> str:
     """A copy, if the file has a compression that pyarrow reads and the loader does not."""
     if not path.endswith((".bz2", ".lz4")):

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pyarrow.parquet as pq
 
+from ..._temporary import using_temporary_space
 from ...errors import InvalidInput, StoaError
 from .._delta.rows import read_rows
 from .._engines.duckdb import DuckDB, parquet_relation
@@ -19,6 +20,7 @@ def is_delta_table(location: str) -> bool:
     return bool(_names(location, "_delta_log"))
 
 
+@using_temporary_space()
 def copy_delta_table(location: str, scratch: Path) -> str:
     """The current rows as a Parquet file. They are sorted, because compaction changes their order."""
     storage, scanned, copy = Storage(location), scratch / "labels-scanned.parquet", scratch / "labels-sorted.parquet"

@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from ..._answer import pandas_of, polars_of
 from ..._progress import Progress
+from ..._temporary import using_temporary_space
 from .export import write_parquet
 
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ class SpooledRows:
     ) -> None:
         self.schema, self._on_export, self._rows = schema, on_export, 0
         # The file has no name, so no copy of the values is left behind if the process is killed.
-        with tempfile.TemporaryFile(prefix="stoa-") as file:
+        with using_temporary_space(), tempfile.TemporaryFile(prefix="stoa-") as file:
             with pa.ipc.new_file(file, schema, options=pa.ipc.IpcWriteOptions(compression="lz4")) as writer:
                 for part in parts:
                     writer.write_table(part)

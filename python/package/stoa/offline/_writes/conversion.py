@@ -6,7 +6,6 @@ server/cli/src/rows/load/convert.rs describes its output.
 import json
 import os
 import subprocess
-import tempfile
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
@@ -15,6 +14,7 @@ from typing import IO, Any
 from ..._program import PROGRAM, ProcessResult
 from ..._reports import WriteReport
 from ..._settings import Settings
+from ..._temporary import message_file
 from ..._write import WriteOptions, run_load
 
 
@@ -74,8 +74,7 @@ def running(
 ) -> Iterator[tuple[IO[bytes], Callable[[str], ProcessResult]]]:
     """The program's output, and a function that takes its report, closes its input and waits for it to exit."""
     with ExitStack() as stack:
-        errors = stack.enter_context(tempfile.TemporaryFile("w+", errors="replace"))
-        failure = stack.enter_context(tempfile.NamedTemporaryFile("r", encoding="utf-8"))
+        errors, failure = (stack.enter_context(message_file()) for _ in range(2))
         process = subprocess.Popen(
             [PROGRAM, *arguments],
             stdin=subprocess.PIPE,
