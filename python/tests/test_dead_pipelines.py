@@ -10,6 +10,8 @@ import pyarrow.parquet as pq
 import pytest
 from deltalake import DeltaTable, write_deltalake
 
+import stoa
+from stoa._load_job import LoadJob
 from support import command, eventually
 from test_drift import VECTOR, compare
 
@@ -151,6 +153,29 @@ def test_syncing_an_unchanged_table_does_not_make_it_fresh(client, define, here,
     await_age(client, group, lambda us: us > first)
 
 
+def write_in_parts(group, rows):
+    with LoadJob(group, {}, input="parts", identity=str(rows)) as job:
+        job.finish([job.token.write([rows], 0)])
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("write", "options"),
+    [(stoa.Group.write, {}), (write_in_parts, {}), (stoa.Group.write, {"ttl": "7d", "history": True, "online": False})],
+    ids=["frame", "parts", "offline"],
+)
+def test_an_unchanged_frame_does_not_make_a_group_fresh(client, define, write, options):
+    group, _ = define({"x": "Int64"}, freshness="1s", **options)
+    write(group, {"id": range(1_500), "x": [1] * 1_500})
+    first = await_age(client, group, lambda _: True)
+    write(group, {"id": range(1_500), "x": [1] * 1_500})
+    if group.online:
+        eventually(lambda: "their input has not changed" in str(health(client, group).get("problems")))
+    assert await_age(client, group, lambda _: True) == first
+    write(group, {"id": range(1_500), "x": [2] * 1_500})
+    await_age(client, group, lambda us: us > first)
+
+
 @pytest.mark.full
 def test_an_export_that_repeats_the_last_one_is_reported_with_its_cause(client, define, here):
     group, _ = define({"x": "Int64"}, freshness="1s", ttl="7d")
@@ -159,6 +184,6 @@ def test_an_export_that_repeats_the_last_one_is_reported_with_its_cause(client, 
         command(client, "load", group.name, str(here / f"{day}.parquet"))
     eventually(lambda: "their input has not changed" in str(health(client, group).get("problems")))
     repeated = await_age(client, group, lambda _: True)
-    # An application that writes the same values has computed them anew.
+    # A few rows are a row write, whose values an application has computed anew.
     group.write({"id": range(100), "x": range(100)})
     await_age(client, group, lambda us: us > repeated)

@@ -10,7 +10,7 @@ from deltalake import DeltaTable, write_deltalake
 
 import stoa
 from stoa.errors import BadRows, InvalidInput
-from support import table_problems
+from support import eventually, table_problems
 
 full = pytest.mark.full
 NOW = datetime.now(UTC)
@@ -186,9 +186,11 @@ def test_skipped_rows_are_written_once_a_check_is_relaxed(client, redefine, more
 @full
 def test_a_row_from_the_future_is_written_once_its_time_has_come(define):
     group, _ = define({"x": "Int64"}, event_time="at")
-    put(id=[1, 2, 3], x=[1, 2, 3], at=[NOW - timedelta(1), NOW, NOW + timedelta(1)])
+    valid_from = datetime.now(UTC) + timedelta(seconds=30)
+    put(id=[1, 2, 3], x=[1, 2, 3], at=[NOW - timedelta(1), valid_from + timedelta(minutes=5), NOW + timedelta(1)])
     with pytest.warns(UserWarning, match="has 2 invalid rows"):
-        group.write("t", changes=True, on_bad="skip", at=NOW - timedelta(hours=1))
+        group.write("t", changes=True, on_bad="skip")
+    eventually(lambda: datetime.now(UTC) > valid_from + timedelta(seconds=1))
     for rows in (3, 0):
         with pytest.warns(UserWarning, match="has 1 invalid row,"):
             assert group.write("t", changes=True, on_bad="skip").rows_read == rows

@@ -6,6 +6,7 @@ import hashlib
 from collections.abc import Callable, Iterable
 from contextlib import closing
 from dataclasses import dataclass, field, replace
+from time import monotonic
 from typing import TYPE_CHECKING, Any, Self
 from uuid import uuid4
 
@@ -87,7 +88,8 @@ class LoadJob:
     """The driver. Leaving its `with` block before `finish` aborts the load.
 
     `identity` must be the same exactly if the parts have the same rows. Without it, no unnamed load is a retry.
-    `as_of_us` marks a replacement with the rows that history has for that time.
+    `as_of_us` marks a replacement with the rows that history has for that time. `started` is the monotonic time at
+    which the caller began to read the input.
     """
 
     def __init__(
@@ -98,6 +100,7 @@ class LoadJob:
         input: str,
         identity: str | None = None,
         as_of_us: int | None = None,
+        started: float | None = None,
     ) -> None:
         digest = hashlib.sha256((identity or str(options.get("name") or uuid4())).encode()).digest()
         native = group._reopen()
@@ -105,7 +108,11 @@ class LoadJob:
         self._can_resume = bool(identity or options.get("name"))
         self._checked: Part | None = None
         self._preview: dict[str, int] | None = None
-        self._job = _native.LoadJob(native, _arguments(options), input, int.from_bytes(digest[:16], "big"), as_of_us)
+        content, prepared_for_us = (
+            int.from_bytes(digest[:16], "big"),
+            int((monotonic() - started) * 1e6) if started else 0,
+        )
+        self._job = _native.LoadJob(native, _arguments(options), input, content, as_of_us, prepared_for_us)
         try:
             ticket, load_time_us, self._is_resumed = self._job.ticket()
         except BaseException as error:

@@ -5,19 +5,20 @@ import os
 import tempfile
 from collections.abc import Callable, Mapping, Sized
 from dataclasses import fields
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from functools import cache, partial
 from itertools import islice
-from typing import Any, Literal, TypedDict
+from typing import Any, Literal, TypedDict, cast
 
 from . import _native, _program
+from ._columns import is_arrow_stream
 from ._exit import delaying_exit, raise_if_exiting
 from ._greenlets import blocking
 from ._imports import importing, prepare_conversions
-from ._keys import is_arrow_stream, microseconds
 from ._progress import Meter
 from ._reports import BadRow, WriteReport, describe_bad_rows
 from ._settings import Settings
+from ._values import microseconds
 from .definitions import Unit
 from .errors import BadRows, Conflict, InvalidInput, NotFound, StoaError, _from_load
 
@@ -60,6 +61,8 @@ def arguments_of(options: WriteOptions) -> dict[str, Any]:
             raise TypeError(f"write() has no option {name}; valid options: {', '.join(WriteOptions.__annotations__)}")
         if name == "on_bad" and value not in ("abort", "skip"):
             raise InvalidInput(f'on_bad is {value!r}; expected "abort" or "skip"')
+        if name == "at" and not isinstance(value, datetime | None):
+            raise InvalidInput(f"at is {value!r}; expected a datetime")
         if name == "max_shrink" and value is not None:
             if not (options.get("replace") and isinstance(value, int | float) and 0 <= value <= 1):
                 raise InvalidInput(f"max_shrink is {value!r}; expected a fraction from 0 to 1, and replace=True")
@@ -72,6 +75,16 @@ def arguments_of(options: WriteOptions) -> dict[str, Any]:
             text = microseconds(value) if isinstance(value, datetime) else value
             arguments[name] = str(text) if name == "name" else text
     return arguments
+
+
+def options_of(job: Mapping[str, Any]) -> WriteOptions:
+    """The options in a job from the command line."""
+    options = {name: value for name, value in job.items() if name in WriteOptions.__annotations__}
+    return cast(WriteOptions, options | {"at": None if job.get("at") is None else time_of(job["at"])})
+
+
+def time_of(time_us: int) -> datetime:
+    return datetime.fromtimestamp(0, UTC) + timedelta(microseconds=time_us)
 
 
 def check_table_options(source: Any, options: WriteOptions) -> None:
@@ -156,8 +169,10 @@ def load_file(settings: Settings, group: str, file: str, options: WriteOptions, 
 
 def run_load(options: WriteOptions, run: Callable[[list[str]], _program.ProcessResult]) -> WriteReport:
     """`run` receives the arguments of `stoa load` up to the feature group and the file."""
-    command = ["load", "--json"]
-    for name, value in arguments_of(options).items():
+    command, arguments = ["load", "--json"], arguments_of(options)
+    if "at" in arguments:
+        arguments["at"] = time_of(arguments["at"]).isoformat()
+    for name, value in arguments.items():
         option = "--" + name.replace("_", "-")
         command += [option] if value is True else [f"{option}={one}" for one in _each(value)]
     with tempfile.NamedTemporaryFile(prefix="stoa-") as temporary:
@@ -167,7 +182,9 @@ def run_load(options: WriteOptions, run: Callable[[list[str]], _program.ProcessR
         if not result.output:
             raise result.error({})
         with open(options.get("bad_rows") or temporary.name, encoding="utf-8") as listed:
-            bad = [BadRow(row["line"], row["reason"]) for row in map(json.loads, islice(listed, _FILE_BAD_ROWS_MAX))]
+            # The last line is incomplete if the disk has filled up. The program then reports that.
+            lines = (line for line in islice(listed, _FILE_BAD_ROWS_MAX) if line.endswith("\n"))
+            bad = [BadRow(row["line"], row["reason"]) for row in map(json.loads, lines)]
     values = json.loads(result.output) | {"dry_run": bool(options.get("dry_run")), "bad": bad}
     report = WriteReport(**{field.name: values[field.name] for field in fields(WriteReport) if field.name in values})
     if result.status not in (0, _NOTHING_READABLE):

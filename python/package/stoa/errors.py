@@ -77,6 +77,7 @@ _OPTIONS = {
     r"with a new --name and --force": "with a new `name` and force=True",
     r"events, use --force": "events, use force=True",
     r"--changes": "changes=True",
+    r"leave out --at": "leave out at=",
     r"--(encoding|delimiter)\b": r"`\1`",
     r"--table-version": "table_version",
     r"--ignore-unknown": "ignore_unknown=True",

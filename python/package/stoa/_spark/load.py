@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 from functools import cache, partial
+from time import monotonic
 from typing import TYPE_CHECKING, Any, cast
 
 import pyarrow as pa
@@ -28,9 +29,10 @@ _INPUT = "a Spark DataFrame"
 
 
 def write_spark(group: Group, frame: Any, options: WriteOptions, meter: Meter) -> WriteReport:
+    started = monotonic()
     with (
         checked_frame(group, frame, options, meter) as rows,
-        LoadJob(group, options, input=_INPUT, identity=rows.identity) as job,
+        LoadJob(group, options, input=_INPUT, identity=rows.identity, started=started) as job,
     ):
         job.accept(rows.checks)
         if options.get("dry_run"):

@@ -14,19 +14,28 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
 from functools import partial
-from typing import Any, Unpack, cast
+from typing import Any, Unpack
 
 from ... import _native
 from ..._client import Client
+from ..._columns import is_arrow_stream, is_spark_frame, repeatable
 from ..._group import Group
-from ..._keys import is_arrow_stream, is_spark_frame
 from ..._loads import Mode, recording
 from ..._program import ProcessResult
 from ..._progress import Meter, Progress
 from ..._reports import BadRow, CheckResult, WriteReport, check_warnings, describe_bad_rows, describe_checks
 from ..._spool import load_stream
 from ..._terminal import join_lines, print_text
-from ..._write import WriteOptions, _bad_rows, arguments_of, check_table_options, report_of, to_batch
+from ..._write import (
+    WriteOptions,
+    _bad_rows,
+    arguments_of,
+    check_table_options,
+    options_of,
+    report_of,
+    time_of,
+    to_batch,
+)
 from ...errors import BadRows, Conflict, Forbidden, InvalidInput, StoaError
 from .._engines.duckdb import DuckDB, background_memory
 from .._queries.events import IS_EVENT, event_rows
@@ -122,9 +131,8 @@ def backfill(
 
 
 def run_command(client: Client, job: dict[str, Any]) -> int:
-    options = cast(WriteOptions, {name: value for name, value in job.items() if name in WriteOptions.__annotations__})
     report = _backfill(
-        client.group(job["group"]), job["file"], options, Meter(True), CommandLineResult, job.get("before")
+        client.group(job["group"]), job["file"], options_of(job), Meter(True), CommandLineResult, job.get("before")
     )
     print_text(json.dumps(asdict(report)) if job.get("json") else report)
     return 0
@@ -194,7 +202,7 @@ def _backfill(
         )
     native = group._reopen()
     timed = _with_load_time(group, native, options)
-    convert = _converter(group, native, source, timed | {"replace": replaces(group)}, result_type)
+    convert = _converter(group, native, repeatable(source), timed | {"replace": replaces(group)}, result_type)
 
     def fill(attempt: Attempt) -> BackfillPart:
         writers: list[PartWriter] = []
@@ -271,12 +279,17 @@ def _with_load_time(group: Group, native: _native.Group, options: WriteOptions) 
     now_us, at_us = group._link.for_project(group.name).now_us(), arguments_of(options).get("at")
     if at_us is None and not native.event_time():
         raise InvalidInput(f"{group.name} has no event time column; pass at= (--at) to say when the rows were current")
-    if at_us is not None and native.event_time():
-        raise InvalidInput(f"{group.name} takes its event times from {native.event_time()}; leave out at= (--at)")
-    if at_us is not None and (not isinstance(at_us, int) or at_us > now_us + _FUTURE_US_MAX):
+    refuse_second_time(group, native, options)
+    if at_us is not None and at_us > now_us + _FUTURE_US_MAX:
         raise InvalidInput(f"at is {options['at']}; expected a datetime in the past")
     # Rows with their own event times are checked against the time of the load.
-    return cast(WriteOptions, {**options, "at": now_us if native.event_time() else at_us})
+    return options | {"at": time_of(now_us)} if native.event_time() else options
+
+
+def refuse_second_time(group: Group, native: _native.Group, options: WriteOptions) -> None:
+    """Raises if `at` is given for rows that have their own event times."""
+    if options.get("at") is not None and native.event_time():
+        raise InvalidInput(f"{group.name} takes its event times from {native.event_time()}; leave out at= (--at)")
 
 
 def _converter(

@@ -2,10 +2,10 @@
 
 import json
 import math
-import os
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import Any, cast
@@ -20,7 +20,7 @@ from ..._program import ProcessResult
 from ..._progress import Meter
 from ..._reports import WriteReport
 from ..._terminal import print_text
-from ..._write import WriteOptions, arguments_of, is_direct
+from ..._write import WriteOptions, arguments_of, is_direct, options_of, time_of
 from ...errors import BadRows, Conflict, InvalidInput, Unavailable
 from .._queries.live_rows import count_live
 from .._tables.files import DataFile
@@ -39,6 +39,7 @@ from .backfill import (
     Target,
     _backfill,
     _unwritten,
+    refuse_second_time,
     run_attempts,
 )
 from .conversion import CommandLineResult, CompletedBefore, convert_file
@@ -71,9 +72,9 @@ _Fill = Callable[[Attempt], BackfillPart]
 def write(group: Group, source: Any, options: WriteOptions, meter: Meter) -> WriteReport:
     """`Group.write` for an offline-only feature group."""
     target = _OfflineGroup(group, options, meter)
+    target.is_load = not is_direct(source, options)
     # As online, each small write to aggregates has new events.
-    target.is_new = is_direct(source, options) and target._open().has_aggregates()
-    target.reads_files = isinstance(source, str | os.PathLike)
+    target.is_new = not target.is_load and target._open().has_aggregates()
     if isinstance(source, list | tuple) and not source:
         return target.run(partial(_add_batches, target, []), "a frame")
     return target.load(source, ProcessResult)
@@ -95,10 +96,10 @@ def run_command(client: Client, job: Mapping[str, Any]) -> int:
         text = f"{group.name} is offline-only; deletes added to its history: {rows:,}"
         print_text(json.dumps({"group": group.name, "rows_history_only": rows}) if job["json"] else text)
         return 0
-    options = {name: value for name, value in job.items() if name in WriteOptions.__annotations__}
+    options = options_of(job)
     options["on_bad"] = "abort" if job["on_bad"] == "abort" else "skip"
-    target, files = _OfflineGroup(group, cast(WriteOptions, options), Meter(not job["json"])), job["files"]
-    target.reads_files = True
+    target, files = _OfflineGroup(group, options, Meter(not job["json"])), job["files"]
+    target.is_load = True
     if len(files) > 1 and (job.get("changes") or job.get("table_version") is not None):
         raise InvalidInput("--changes and --table-version take a single Delta table")
     started, each = time.monotonic(), [FileReport(file, _SKIPPED, 0.0) for file in files if len(files) > 1]
@@ -128,16 +129,21 @@ class _OfflineGroup(Target):
     def __init__(self, group: Group, options: WriteOptions, meter: Meter) -> None:
         self.max_shrink: float = arguments_of(options).get("max_shrink", _MAX_SHRINK)
         table = _await_switches(group, meter)
+        self.earlier_loads = {one.block for one in table.state.backfills}
         self.has_unarchived_rows = _await_streamed_rows(group, table, options, meter)
         super().__init__(group._link, group.name, group._opener)
         self.mode = "replace" if options.get("replace") else "changes" if options.get("changes") else "merge"
-        self.meter, self.is_new, self.is_overwritten, self.reads_files = meter, False, False, False
+        self.meter, self.is_new, self.is_overwritten, self.is_load = meter, False, False, False
         self.replaced: dict[str, int] | None = None
         rest = {name: value for name, value in options.items() if name not in ("replace", "max_shrink", "at")}
+        refuse_second_time(self, self._open(), options)
         if not self._open().event_time():
-            rest["at"] = self._open().now_us() if options.get("at") is None else options["at"]
+            rest["at"] = options.get("at") or self.now()
         self.options = cast(WriteOptions, rest)
         self.has_load_time = "at" in rest and options.get("at") is None
+
+    def now(self) -> datetime:
+        return time_of(self._open().now_us())
 
     def attempt(self, native: _native.Group, table: Table, options: WriteOptions) -> Attempt:
         return _Load(self, native, table, options)
@@ -153,7 +159,7 @@ class _OfflineGroup(Target):
         with holding(self, result_type):
             if self.has_load_time:
                 # It must be later than that of a load which had the lease first.
-                self.options = cast(WriteOptions, {**self.options, "at": self._open().now_us()})
+                self.options = self.options | {"at": self.now()}
             return tracking(self, source, self.options, write)
 
     def run(self, fill: _Fill, input: str) -> WriteReport:
@@ -195,7 +201,7 @@ class _Load(Attempt):
         self._is_named, self._began_after_us = bool(options.get("name")), last_change_us(table.state)
         self._began_after_order = table.state.order
         self._repeats_us: int | None = None
-        self._has_named_rows = False
+        self._has_named_rows, self._counts_events = False, bool(self.spec.aggregates) and not self._replaces
         if target.is_new:
             self.name = str(uuid4())
 
@@ -214,17 +220,16 @@ class _Load(Attempt):
             elif self._may_tie(total):
                 total.notes.append(_TIES_NOTE)
             if total.rows_added or self._replaces:
-                self.record = self._publish
+                self.record = partial(self._publish, total, self.table.state.backfills)
             return total
 
         return super().run(checked)
 
     def is_repeat(self, state: State, name: str | None, rows: int | None) -> bool:
-        counts_events = bool(self.spec.aggregates) and not self._replaces
-        same = [one for one in state.backfills if name in [one.name, *one.name.split("\n") * counts_events]]
+        same = [one for one in state.backfills if name in [one.name, *one.name.split("\n") * self._counts_events]]
         if self._is_named and self._replaces:
             same = same[-1:] * self._has_named_rows
-        if same and (self._is_named or counts_events):
+        if same and (self._is_named or self._counts_events):
             # A replacement removes events, but only a rollback frees a name.
             segments = Segments(state)
             spans = [span for period in segments.by_event_time() for span in period.spans]
@@ -249,7 +254,7 @@ class _Load(Attempt):
         def are_equal(*ignored: str) -> bool:
             return self._hash(stored, last.block, ignored) == self._hash(total.files, self._block, ignored)
 
-        if self._target.reads_files:
+        if self._target.is_load:
             if self._target._open().event_time():
                 self._target.repeats_rows = _newest_ms(stored) == _newest_ms(total.files) and are_equal("_row")
             else:
@@ -259,7 +264,8 @@ class _Load(Attempt):
         if self._target.has_load_time and not self._is_named and are_equal("_event_time"):
             self._repeats_us = last.at_us
             has_effect = self._applies_once or self.spec.ttl_us or self.spec.schema != state.spec.schema
-            if not has_effect and self.is_repeat(state, last.name, last.rows):
+            is_concurrent = self._target.is_load and last.block not in self._target.earlier_loads
+            if (is_concurrent or not has_effect) and self.is_repeat(state, last.name, last.rows):
                 raise CompletedBefore
 
     def _compare_with_named(self, total: BackfillPart) -> None:
@@ -283,13 +289,22 @@ class _Load(Attempt):
             total += sum(map(hash_rows, rows.drop_columns([*ignored, "_arrival_time", "_order"]).to_batches()))
         return total % MODULUS
 
-    def _publish(self, state: State, done: Backfill) -> State:
-        if self._replaces and (last_change_us(state), state.order) != (self._began_after_us, self._began_after_order):
+    def _publish(self, total: BackfillPart, compared: tuple[Backfill, ...], state: State, done: Backfill) -> State:
+        """`compared` has the loads that the rows have been compared with."""
+        if state.backfills != compared:
+            self._recognize_retry(total)
+        if self._replaces and self._was_written_meanwhile(state):
             raise Conflict(f"{self.spec.name} was written meanwhile, so nothing was replaced; run the load again")
+        if self._counts_events and any(self.is_repeat(state, name, None) for name in done.name.split("\n")):
+            raise Conflict(f"another load has added some of these files to {self.spec.name}; run this one again")
         if self._replaces and self._target._reopen().checks_fingerprint() not in (0, self._applied_checks):
             raise Conflict(f"the checks of {self.spec.name} have changed, so nothing was replaced; run the load again")
         done = replace(done, repeats_us=self._repeats_us)
         return with_load(state, done, self._target._open().now_us(), replaces=self._replaces)
+
+    def _was_written_meanwhile(self, state: State) -> bool:
+        has_new_load = any(one.at_us and one.block not in self._target.earlier_loads for one in state.backfills)
+        return has_new_load or (last_change_us(state), state.order) != (self._began_after_us, self._began_after_order)
 
     def _check_shrink(self, total: BackfillPart) -> None:
         before = count_live(self.table)
@@ -360,7 +375,7 @@ def _add_files(target: _OfflineGroup, files: list[str], each: list[FileReport], 
 
     The report of each file that is read replaces its entry in `each`.
     """
-    options = cast(WriteOptions, {"at": target._open().now_us(), **target.options, "replace": target.mode == "replace"})
+    options = cast(WriteOptions, {"at": target.now(), **target.options, "replace": target.mode == "replace"})
     skips_known = bool(attempt.spec.aggregates) and target.mode == "merge" and not attempt.name
     fingerprints: list[str] = []
     reports, listed = [], ""
