@@ -5,6 +5,8 @@ export STOA_CI_BEGAN
 repository=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
 # Packages are installed without bytecode, so the first process that imports a module must be able to cache it.
 unset PYTHONDONTWRITEBYTECODE
+# The newest Python. Feast holds `.python-version` back, because it needs pandas 2.
+latest_python=3.15
 
 # Runs a command, and prints its start time, duration and CPU time.
 step() {
@@ -19,13 +21,12 @@ stage() {
 }
 
 # `python_with DIRECTORY REQUIREMENTS [PIP_OPTION]...` creates a virtual environment with the Python that
-# `.python-version` names, unless it already has that interpreter and these requirements.
+# `python_version` or else `.python-version` names, unless it already has that interpreter and these requirements.
 python_with() {
-  local wanted python uv=$repository/target/uv/bin/uv
-  python=python$(<"$repository/.python-version")
+  local wanted python uv=$repository/target/uv/bin/uv version=${python_version:-$(<"$repository/.python-version")}
   # The interpreter itself, not a version manager's shim or a link in another virtual environment.
-  python=$("$python" -c 'import os, sys; print(os.path.realpath(sys.executable))') || {
-    echo "error: install Python $(<"$repository/.python-version") and add it to PATH" >&2
+  python=$("python$version" -c 'import os, sys; print(os.path.realpath(sys.executable))') || {
+    echo "error: install Python $version and add it to PATH" >&2
     return 1
   }
   wanted=$(echo "# $python, $("$python" --version)" && cat "$2")

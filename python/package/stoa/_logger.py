@@ -309,7 +309,7 @@ def _column(name: str, kind: str, given: Any, rows: int) -> Any:
     if getattr(values, "ndim", 1) > 1 + ("Array" in kind) and kind != "Json":
         raise InvalidInput(f"prediction {name} has the shape {values.shape}; pass one value for each row")
     if type(values) is np.ndarray and kind == "Float64" and values.dtype.kind in "fiub":
-        column = values.astype(np.float64, copy=False).reshape(-1)
+        column: Any = values.astype(np.float64, copy=False).reshape(-1)
     else:
         column = input_values(name, kind, row_values(values, kind))
     if len(column) == 1 != rows and "Array" not in kind and not is_single(given):
