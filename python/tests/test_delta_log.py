@@ -17,9 +17,10 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 
 import stoa
-from s3_recorder import Recorder
+from s3_recorder import PAGE_KEYS, Recorder
 from stoa.errors import BadRows, InvalidInput
 from stoa.offline._delta.deletion_vectors import _Z85_TO_BASE85
+from stoa.offline._delta.listing import _listing
 from stoa.offline._delta.rows import read_rows
 from stoa.offline._tables.storage import Storage
 from test_delta import X, ago, extract_tables, labels, put, run, stored
@@ -214,6 +215,34 @@ def test_changes_on_s3_read_each_commit_once_and_concurrently(define, monkeypatc
     of_log = [one for one in requests if "_delta_log" in one.key or one.method == "LIST"]
     assert len(of_log) <= 1.5 * 200
     assert max(Counter(one.key for one in of_log if one.key.endswith(".json")).values()) == 1
+
+
+def test_a_log_on_s3_is_listed_from_the_checkpoint_that_is_needed(monkeypatch):
+    def versions_and_listings(**job):
+        recorder.take()
+        listing = _listing(Storage("s3://bucket/t"), {"version": None, "since": None, "id": table_id} | job)
+        listings = sum(one.method == "LIST" for one in recorder.take())
+        return listing["version"], len(listing["files"]), len(listing["differences"]), listings
+
+    table_id, newest = put(id=[1]).metadata().id, 5 * PAGE_KEYS
+    DeltaTable("t").create_checkpoint()
+    checkpoint = Path(f"t/_delta_log/{0:020}.checkpoint.parquet").read_bytes()
+    with closing(Recorder(monkeypatch)) as recorder:
+        for version in range(1, newest + 1):
+            recorder.put(f"t/_delta_log/{version:020}.json", b'{"commitInfo": {}}')
+        for version in (0, newest - 20, newest - 5):
+            recorder.put(f"t/_delta_log/{version:020}.checkpoint.parquet", checkpoint)
+        recorder.put("t/_delta_log/_last_checkpoint", json.dumps({"version": newest - 5}))
+        assert versions_and_listings() == (newest, 1, 0, 1)
+        assert versions_and_listings(since=newest - 1) == (newest, 1, 1, 1)
+        assert versions_and_listings(since=newest - 10) == (newest, 1, 1, 1)
+        assert versions_and_listings(version=newest - 10) == (newest - 10, 1, 0, 1)
+
+        # These need the whole log.
+        assert versions_and_listings(version=3) == (3, 1, 0, 6)
+        for hint in ({"version": newest + 7}, {"version": newest - 2}, {"version": "5"}, [], {}):
+            recorder.put("t/_delta_log/_last_checkpoint", json.dumps(hint))
+            assert versions_and_listings()[:2] == (newest, 1)
 
 
 def test_invalid_rows_are_named_by_key_with_each_cause_once(client, define):

@@ -1,7 +1,8 @@
 """An in-memory S3 server on loopback that records requests and can reject or hold them.
 
 It runs in its own process, because deltalake holds the interpreter lock during some requests. The bucket
-`locked` requires checksums, as one with a default Object Lock retention does.
+`locked` requires checksums, as one with a default Object Lock retention does. Like some compatible servers,
+it has no bulk deletes.
 """
 
 import json
@@ -11,9 +12,14 @@ import subprocess
 import sys
 import threading
 import time
+from contextlib import closing
+from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import NamedTuple
 from urllib.parse import parse_qsl, unquote, urlsplit
+
+# Fewer than the 1,000 of S3, so that a test can afford a listing of many pages.
+PAGE_KEYS = 250
 
 
 class Request(NamedTuple):
@@ -50,6 +56,12 @@ class Recorder:
         print(json.dumps([list(expire), together, held, list(throttle)]), file=self._process.stdin, flush=True)
         return [Request(*one) for one in json.loads(self._process.stdout.readline())]
 
+    def put(self, key, data):
+        """Stores an object of the bucket `bucket` with one request."""
+        with closing(HTTPConnection(self.endpoint.removeprefix("http://"))) as connection:
+            connection.request("PUT", f"/bucket/{key}", data)
+            connection.getresponse().read()
+
     def close(self):
         self._process.communicate()
 
@@ -74,7 +86,7 @@ class _Handler(BaseHTTPRequestHandler):
         url, server = urlsplit(self.path), self.server
         key, query = unquote(url.path)[1:].partition("/")[2], dict(parse_qsl(url.query, keep_blank_values=True))
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        method = "LIST" if "list-type" in query else "DELETE" if "delete" in query else self.command
+        method = "LIST" if "list-type" in query else self.command
         if method == "GET" and re.search(server.held, key):
             server.barrier.wait(60)
         with server.lock:
@@ -96,11 +108,15 @@ class _Handler(BaseHTTPRequestHandler):
     def answer(self, method, key, query, body):
         objects, parts = self.server.objects, self.server.parts
         if method == "LIST":
-            return 200, f"<Result>{''.join(sorted(set(self.listing(query))))}</Result>", {}
+            entries, start = sorted(set(self.listing(query))), int(query.get("continuation-token", 0))
+            end = start + PAGE_KEYS
+            more = f"<NextContinuationToken>{end}</NextContinuationToken>" if end < len(entries) else ""
+            return 200, f"<Result>{''.join(entries[start:end])}{more}</Result>", {}
+        if "delete" in query:
+            return 405, "<Error><Code>MethodNotAllowed</Code></Error>", {}
         if method == "DELETE":
-            [key] = re.findall("<Key>(.*?)</Key>", body.decode()) or [key]
             objects.pop(key, None)
-            return 200, f"<DeleteResult><Deleted><Key>{key}</Key></Deleted></DeleteResult>", {}
+            return 204, "", {}
         # A part can only have the checksum that its upload has announced.
         checksum = "algorithm" if "uploads" in query else "sha256" if method == "PUT" else None
         if self.path.startswith("/locked/") and checksum and f"x-amz-checksum-{checksum}" not in self.headers:

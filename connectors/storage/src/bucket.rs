@@ -98,6 +98,15 @@ impl Bucket {
         Ok(all.filter_map(|(path, bytes)| Some((relative(path, prefix)?, bytes))).collect())
     }
 
+    /// The objects under a prefix whose relative names sort after `name`. The server skips the others.
+    pub async fn list_after(&self, prefix: &str, name: &str) -> Result<Vec<Object>, StorageError> {
+        let attempt = |path: Path| {
+            let offset = Path::from_iter(path.parts().chain([name.into()]));
+            self.store.list_with_offset(Some(&path), &offset).try_collect()
+        };
+        Ok(objects_under(prefix, self.retry("list", prefix, attempt).await?))
+    }
+
     pub(crate) fn configured(name: &str, settings: &Settings) -> Result<Self, StorageError> {
         let url = format!("s3://{name}");
         let invalid = |cause: String| StorageError::invalid(&url, &cause);
@@ -140,12 +149,8 @@ impl Bucket {
 
     /// The objects under a prefix, with names relative to it.
     pub(crate) async fn list(&self, prefix: &str) -> Result<Vec<Object>, StorageError> {
-        let found: Vec<_> = self.retry("list", prefix, |path| self.store.list(Some(&path)).try_collect()).await?;
-        let object = |meta: ObjectMeta| {
-            let name = relative(&meta.location, prefix)?;
-            Some(Object { name, bytes: meta.size, modified: meta.last_modified.into() })
-        };
-        Ok(found.into_iter().filter_map(object).collect())
+        let found = self.retry("list", prefix, |path| self.store.list(Some(&path)).try_collect()).await?;
+        Ok(objects_under(prefix, found))
     }
 
     pub(crate) async fn delete(&self, key: &str) -> Result<(), StorageError> {
@@ -185,6 +190,14 @@ impl fmt::Debug for Bucket {
 
 fn version_of(meta: &ObjectMeta) -> ObjectVersion {
     ObjectVersion { bytes: meta.size, tag: meta.e_tag.clone().unwrap_or_else(|| meta.last_modified.to_string()) }
+}
+
+fn objects_under(prefix: &str, found: Vec<ObjectMeta>) -> Vec<Object> {
+    let object = |meta: ObjectMeta| {
+        let name = relative(&meta.location, prefix)?;
+        Some(Object { name, bytes: meta.size, modified: meta.last_modified.into() })
+    };
+    found.into_iter().filter_map(object).collect()
 }
 
 /// `None` for the empty marker object that some tools create for the folder itself.

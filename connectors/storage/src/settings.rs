@@ -35,6 +35,8 @@ pub fn s3_options(variables: impl Iterator<Item = (String, String)>) -> Result<B
     let mut options = vec![("AWS_REGION", region), ("conditional_put", "etag"), ("retry_timeout", &retry)];
     // Only the time limits the retries. The default of 10 would end them after about 3 seconds.
     options.extend([("max_retries", "1000000"), ("backoff_config.max_backoff", "2s")]);
+    // As in `Settings::client`.
+    options.push(("aws_disable_bulk_delete", "true"));
     if let Some(endpoint) = settings.endpoint()? {
         let allow_http = if endpoint.starts_with("http://") { "true" } else { "false" };
         options.extend([("AWS_ENDPOINT_URL", endpoint), ("allow_http", allow_http)]);

@@ -44,7 +44,8 @@ def run_command(_client: object, job: Mapping[str, Any]) -> int:
 
 def _listing(storage: Storage, job: Mapping[str, Any]) -> dict[str, Any]:
     with reporting_damage(storage):
-        log, since, then = Log(storage), job["since"], None
+        since, then = job["since"], None
+        log = Log(storage, min((wanted for wanted in (since, job["version"]) if wanted is not None), default=None))
         version = log.newest if job["version"] is None else job["version"]
         if has_changes := since is not None and since <= version:
             with suppress(NoVersion):

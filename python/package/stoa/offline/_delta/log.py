@@ -1,6 +1,7 @@
 """The `_delta_log` of a table: finds the checkpoint and the commits of a version, and replays them."""
 
 import errno
+import json
 import os
 import re
 from collections import defaultdict
@@ -20,6 +21,8 @@ _LOG = "_delta_log"
 _COMMIT = re.compile(rf"{_LOG}/(\d{{20}})\.json")
 # A single file, one of several parts, or a V2 checkpoint with a UUID.
 _CHECKPOINT = re.compile(rf"{_LOG}/(\d{{20}})\.checkpoint(?:\.\d{{10}}\.(\d{{10}})|\.[-\w]{{36}})?\.(?:parquet|json)")
+# How far to list before an older version. Writers make a checkpoint every 10 or 100 commits by default.
+_CHECKPOINT_DISTANCE = 200
 _READER_VERSION_MAX = 3
 # Columns of the variant type are refused one by one.
 _READER_FEATURES = {
@@ -65,14 +68,13 @@ class Snapshot:
 
 
 class Log:
-    """Lists the log once, and reads each commit at most once."""
+    """Reads each commit at most once. `oldest` is the oldest version that the caller needs, if not the newest."""
 
-    def __init__(self, storage: Storage) -> None:
-        self.storage, sizes = storage, _list(storage)
+    def __init__(self, storage: Storage, oldest: int | None = None) -> None:
+        self.storage, sizes = storage, _list_directory(storage) if storage.is_local else _list_objects(storage, oldest)
         self._fetcher = Fetcher(storage, sizes)
         self._versions = {int(found[1]) for found in map(_COMMIT.fullmatch, sizes) if found}
-        # A writer that failed may have left an empty checkpoint.
-        self._checkpoints = _complete_checkpoints(sorted(path for path, size in sizes.items() if size))
+        self._checkpoints = _complete_checkpoints(sizes)
         self._commits: dict[int, Actions] = {}
         if not (self._versions or self._checkpoints):
             raise InvalidInput(f"{storage} is not a valid Delta table: its log has no commits")
@@ -144,10 +146,28 @@ def reporting_damage(storage: Storage) -> Iterator[None]:
         raise InvalidInput(f"{storage} is not a valid Delta table: {why}") from error
 
 
-def _list(storage: Storage) -> dict[str, int]:
-    """The paths of the log's files, with their sizes. On a disk, only checkpoints are measured."""
-    if not storage.is_local:
-        return {entry.path: entry.size for entry in storage.list(_LOG)}
+def _list_objects(storage: Storage, oldest: int | None) -> dict[str, int]:
+    """The sizes of the log's files by path, from a checkpoint at or before `oldest` if one is near."""
+    if (hint := _last_checkpoint(storage)) is not None:
+        needed = hint if oldest is None else min(oldest, hint)
+        if (first := hint if needed == hint else needed - _CHECKPOINT_DISTANCE) > 0:
+            sizes = storage.sizes_after(_LOG, f"{first:020}")
+            if any(version <= needed for version in _complete_checkpoints(sizes)):
+                return sizes
+    return {entry.path: entry.size for entry in storage.list(_LOG)}
+
+
+def _last_checkpoint(storage: Storage) -> int | None:
+    """Only a hint: the file can be missing, outdated or damaged."""
+    with suppress(FileNotFoundError, ValueError, RecursionError):
+        match json.loads(storage.read(f"{_LOG}/_last_checkpoint")):
+            case {"version": int(version)}:
+                return version
+    return None
+
+
+def _list_directory(storage: Storage) -> dict[str, int]:
+    """The paths of the log's files, with the sizes of its checkpoints."""
     with storage.errors():
         sizes = dict.fromkeys((f"{_LOG}/{name}" for name in os.listdir(storage.uri_of(_LOG))), 0)
         for path in filter(_CHECKPOINT.fullmatch, sizes):
@@ -156,9 +176,9 @@ def _list(storage: Storage) -> dict[str, int]:
         return sizes
 
 
-def _complete_checkpoints(paths: Sequence[str]) -> dict[int, list[str]]:
-    """The files of one checkpoint for each version that has any. A writer may have failed between two parts."""
-    parts = defaultdict(list)
+def _complete_checkpoints(sizes: Mapping[str, int]) -> dict[int, list[str]]:
+    """The files of one checkpoint for each version that has any. A failed writer can leave a part missing or empty."""
+    parts, paths = defaultdict(list), sorted(path for path, size in sizes.items() if size)
     for found in filter(None, map(_CHECKPOINT.fullmatch, paths)):
         parts[int(found[1]), int(found[2] or 1), None if found[2] else found[0]].append(found[0])
     return {version: files for (version, count, _), files in parts.items() if len(files) == count}

@@ -20,7 +20,9 @@ from deltalake import DeltaTable
 from deltalake.exceptions import DeltaError
 from deltalake.fs import DeltaStorageHandler
 
+from ... import _native
 from ..._os import sync
+from ..._temporary import using_temporary_space
 from ...errors import InvalidInput, StoaError, Unavailable
 from .s3_options import s3_options
 
@@ -130,7 +132,7 @@ class Storage:
 
     def download(self, path: str, local_path: str) -> None:
         def copy() -> None:
-            with self.open(path) as source, open(local_path, "wb") as target:
+            with using_temporary_space(), self.open(path) as source, open(local_path, "wb") as target:
                 shutil.copyfileobj(source, target, _COPY_BYTES)
 
         with self.errors():
@@ -200,6 +202,14 @@ class Storage:
                         status = file.stat()
                         entries.append(Entry(str(file.relative_to(self.uri)), status.st_size, status.st_mtime))
             return entries
+
+    def sizes_after(self, directory: str, name: str) -> dict[str, int]:
+        """On S3, the sizes by path of the files in a directory whose names sort after `name`."""
+        try:
+            return {f"{directory}/{later}": size for later, size in _native.list_after(self.uri_of(directory), name)}
+        except InvalidInput:
+            # Only deltalake can use the credentials of a profile, and it always lists from the start.
+            return {entry.path: entry.size for entry in self.list(directory) if entry.path > f"{directory}/{name}"}
 
     def delete(self, path: str) -> None:
         """Deletes a file, if it exists."""
