@@ -103,7 +103,10 @@ mod _native {
     use crate::{frame::pack_numbers, keys::convert_keys, on_demand::evaluate, on_demand::input_column};
 
     #[pymodule_export]
-    use crate::{catalog::Catalog, erasure::Erasure, frame::normalized_name, storage::s3_options};
+    use crate::{catalog::Catalog, erasure::Erasure, frame::normalized_name, rebuild::check_room};
+
+    #[pymodule_export]
+    use crate::storage::{list_after, s3_options};
 
     #[pymodule_export]
     const SMALL_FRAME_ROWS_MAX: usize = stoa_load::FRAME_ROWS_DIRECT_MAX;

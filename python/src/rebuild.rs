@@ -16,6 +16,12 @@ use crate::records::RECORD_DEADLINE;
 
 type Staged = stoa_load::Rebuild<RealTransport>;
 
+/// Raises unless this many keys fit into memory beside the current rows. Returns a note for the user.
+#[pyfunction]
+pub fn check_room(py: Python<'_>, group: &Group, keys: u64) -> PyResult<Option<String>> {
+    group.engine.wait(py, Staged::check_memory(&group.group, keys))?.map_err(of_load)
+}
+
 #[pyclass]
 pub struct Rebuild {
     group: Py<Group>,
@@ -41,11 +47,6 @@ impl Rebuild {
         }
         group.check().map_err(invalid)?;
         Ok((self.open(&group), group.to_bytes()))
-    }
-
-    fn check_room(&self, py: Python<'_>, keys: u64) -> PyResult<Option<String>> {
-        let Group { group, engine, .. } = self.group.get();
-        engine.wait(py, Staged::check_memory(group, keys))?.map_err(of_load)
     }
 
     /// Returns the generation to fill.

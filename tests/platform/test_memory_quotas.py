@@ -211,6 +211,24 @@ def test_a_previous_generation_gives_way_to_a_replacement(shared: Cluster) -> No
 
 
 @pytest.mark.full
+def test_a_rollback_without_room_for_both_copies_is_refused_before_it_starts(cluster: Cluster) -> None:
+    cluster.apply(project("shop", quota={"memory_mib": 3}), CUSTOMER, *table("shop/rows", features=WIDE, history=True))
+    cluster.archiver()
+    assert cluster.load("shop/rows", range(2 * ROWS_PER_MIB), WIDTH).code == 0
+    rollback = "rollback", "shop/rows@1", "--to", ago()
+    cluster.write("shop/rows", {0: 7})
+    until(lambda: usage(cluster, "shop")["used_bytes"] > 1.5 * MIB)
+    for option in "--dry-run", "--yes":
+        code, output = cluster.run(*rollback, option)
+        assert code == 1 and "no room for both copies" in output and "raise quota.memory_mib" in output, output
+    assert cluster.try_write("shop/rows", {1: 8}).status == 200
+
+    cluster.apply(project("shop", quota={"memory_mib": 6}))
+    cluster.must(*rollback, "--yes")
+    cluster.reads("shop/rows", {0: 0, 1: 1})
+
+
+@pytest.mark.full
 def test_a_previous_generation_gives_way_to_other_feature_groups_and_writes(shared: Cluster) -> None:
     name, rows = define(shared, 4)
     shared.apply(group(other := f"{name}/other", WIDE))

@@ -96,7 +96,8 @@ class Rebuild:
         """Refuses if events are missing, and returns the report so far."""
         missing = self._missing_in(self._table) if self._table else self._unarchived()
         self._accept([*self._kafka.missing, *missing, *self._unfinished_loads()])
-        self.warnings += filter(None, [self._steps.check_room(self._events.count_keys([self._decoded, self._others]))])
+        keys = self._events.count_keys([self._decoded, self._others])
+        self.warnings += filter(None, [_native.check_room(self._group._open(), keys)])
         if count := self._kafka.dead_letters:
             self.warnings.append(f"{count:,} records remain dead letters; see `stoa source dead-letters`")
         counts = {"kafka_records": self._kafka.records, "history_events": self._events.count(self._others)[0]}

@@ -18,6 +18,7 @@ from typing import Any
 
 import pyarrow.compute as pc
 
+from ... import _native
 from ..._client import Client
 from ..._group import Group
 from ..._load_job import LoadJob, Part
@@ -270,6 +271,8 @@ def _plan(group: Group, table: Table, to_us: int, undoes: str | None) -> dict[st
     lines.append(f"It replaces {_rows(current, 'current')} with {_rows(earlier, 'earlier')} from history.")
     if sources := group._open().sources():
         lines.append(f"The records of these Kafka sources are kept: {', '.join(sources)}.")
+    if group.online and (eviction := _native.check_room(group._open(), earlier)):
+        lines.append(f"note: {eviction}")
     return {"summary": join_lines(lines), "undoes_writes_since": since, "replaced_rows": current, "rows": earlier}
 
 
