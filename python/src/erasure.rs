@@ -121,7 +121,8 @@ impl Erasure {
     }
 }
 
-/// The timeout in seconds, a function that erases the pending history tables, and the included and excluded entities.
+/// The timeout in seconds, a function that erases the pending history tables within a number of seconds, and the
+/// included and excluded entities.
 #[derive(FromPyObject)]
 #[pyo3(crate = "crate::fork_safe::derive")]
 pub struct PurgeOptions<'py>(u32, Bound<'py, PyAny>, Vec<String>, Vec<String>);
@@ -147,7 +148,7 @@ impl PurgeOptions<'_> {
             if let Some(result) = engine.wait(sweep.py(), purge.wait())?.transpose() {
                 return Ok(result);
             }
-            sweep.call0()?;
+            sweep.call1((purge.time_left().as_secs_f64(),))?;
         }
     }
 }

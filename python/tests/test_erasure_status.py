@@ -1,6 +1,7 @@
 """Erasures finish without their caller, and their state is true meanwhile."""
 
 import json
+import os
 import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -17,6 +18,7 @@ from local_nodes import Nodes
 from offline_support import all_rows
 from stoa import Entity
 from stoa._native import Sweep
+from stoa.offline._erasure.sweep import run_command as run_sweep
 from stoa.offline._tables.storage import Storage
 from stoa.offline._tables.table import Table
 from support import command, eventually, variables
@@ -30,6 +32,11 @@ def cluster(tmp_path_factory):
     yield client
     client.stop()
     shutil.rmtree(client.directory)
+
+
+def sweep(client, exclude_history=()):
+    """The history part of a purge, without its time limit."""
+    run_sweep(client, {"include": [], "exclude_history": exclude_history, "history": []})
 
 
 def http(client, path="", **body):
@@ -119,6 +126,7 @@ def test_an_archiver_erases_many_requests_in_one_rewrite_and_old_tables_too(here
     assert len(list(history.glob("_erasures/*/*"))) == 1
 
     define(cluster, "live", user, history=False)
+    sweep(cluster)
     with pytest.raises(stoa.IncompleteErasure, match="other_v1: .*`stoa forget purge --include inbox`"):
         cluster.purge_erasures(timeout=0)
     command(cluster, "forget", "--purge", "--include", "inbox")
@@ -188,6 +196,30 @@ def test_a_killed_command_is_finished_and_a_node_that_is_down_is_named(here):
 
 
 @pytest.mark.full
+def test_a_purge_ends_in_time_although_a_rewrite_hangs(here, request):
+    client = start(here / "cluster")
+    request.addfinalizer(client.stop)
+    client.apply(stoa.Project("p"))
+    write(define(client, "slow", Entity("slow", keys={"slow": "String"}), history=True), ago(days=1), VALUE, slow=[KEY])
+    archive(client, here / "history")
+    id = http(client, entity="slow", keys={"slow": KEY})[1]["id"]
+    eventually(lambda: not waits(client, id, "online"))
+    # Opening a named pipe blocks until it has a writer.
+    [file] = here.glob("history/p/slow_v1/_month=*/*.parquet")
+    saved = file.rename("saved.parquet")
+    os.mkfifo(file)
+
+    arguments = [stoa._program.PROGRAM, "forget", "purge", "--wait=1"]
+    done = subprocess.run(arguments, env=variables(client), capture_output=True, text=True, timeout=90)
+    assert done.returncode == 3 and "longer --wait" in done.stderr
+    with pytest.warns(UserWarning, match="longer timeout"), pytest.raises(stoa.IncompleteErasure, match="slow_v1"):
+        client.purge_erasures(timeout=1)
+    saved.replace(file)
+    assert [one.state for one in client.purge_erasures()] == ["complete"]
+    assert files_with(here / "history", VALUE) == []
+
+
+@pytest.mark.full
 def test_a_restored_cluster_finishes_the_history_of_a_lost_request(cluster, here, request):
     cluster.apply(stoa.Project("inn"))
     group = define(cluster, "stays", Entity("lodger", keys={"lodger": "String"}), project="inn", history=True)
@@ -211,6 +243,7 @@ def test_a_restored_cluster_finishes_the_history_of_a_lost_request(cluster, here
     assert "--exclude-history pet" in reason
     with suppress(stoa.IncompleteErasure):
         other.purge_erasures(exclude_history="pet", timeout=0)
+    sweep(other, exclude_history=["pet"])
     assert (waits(other, erasure.id, "history"), values(unrelated)) == ({}, {"v"})
 
 

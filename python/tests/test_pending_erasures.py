@@ -9,7 +9,7 @@ import pytest
 import stoa
 from stoa import Entity, Feature, FeatureGroup, FeatureView
 from support import command, eventually
-from test_erasure_status import values, waits
+from test_erasure_status import sweep, values, waits
 from test_forget import VALUE, ago, archive, define, keys_in, start, write
 
 
@@ -159,6 +159,7 @@ def test_without_an_archiver_a_caller_with_only_a_grant_is_refused_until_the_rem
         with pytest.raises(stoa.Unavailable, match="p/guest@1 may hold erased values.*`stoa forget purge`"):
             trained(reader, "guest", project="q", wait=False)
         # The tables are rewritten at once. Only the nodes wait for the archiver.
+        sweep(client)
         with pytest.raises(stoa.IncompleteErasure, match="still waiting for node"):
             client.purge_erasures(timeout=0)
         assert trained(reader, "guest", project="q", wait=False) == [None, None, "v"]

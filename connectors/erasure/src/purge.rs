@@ -88,6 +88,11 @@ impl<T: Transport> Purge<T> {
         Ok(Self { client, deadline, pages, statuses: Vec::new(), attempted: BTreeSet::new() })
     }
 
+    /// How long a sweep may take. Interrupting one is safe, and leaves its tables pending.
+    pub fn time_left(&self) -> Duration {
+        self.deadline.since(RealClock.boot())
+    }
+
     /// The erasures, once they have finished or the time is up. After `None`, run a [sweep](crate::Sweep) of the history
     /// tables if possible, and call this again.
     pub async fn wait(&mut self) -> Result<Option<Vec<Status>>, ErasureError> {
@@ -99,7 +104,7 @@ impl<T: Transport> Purge<T> {
                     if let Some(id) = ids.iter().find(|id| page.iter().all(|of| of.id != id.to_string())) {
                         return Err(ErasureError::Unknown(*id));
                     }
-                    if self.has_new_history(&page) {
+                    if !is_late && self.has_new_history(&page) {
                         return Ok(None);
                     }
                     if is_late || page.iter().all(|status| status.finished_at.is_some()) {

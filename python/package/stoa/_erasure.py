@@ -128,23 +128,31 @@ def _waiting(wait: Mapping[str, Any]) -> str:
 
 def _purge_options(
     link: Link, lists: Mapping[str, Paths], timeout: float
-) -> tuple[int, Callable[[], None], list[str], list[str]]:
+) -> tuple[int, Callable[[float], None], list[str], list[str]]:
     if not timeout >= 0:
         raise InvalidInput(f"the timeout is {timeout}; expected a number of seconds")
 
-    def sweep() -> None:
+    def sweep(seconds: float) -> None:
         job = {"command": "sweep", **{name: _strings(values) for name, values in lists.items()}}
+        try:
+            messages = _run_offline(link, job, "", seconds).stderr.decode(errors="replace").strip()
+        except subprocess.TimeoutExpired:
+            messages = "the time is up. If no archiver is running, repeat the purge with a longer timeout"
         # A failure is only a warning, because an archiver may still do the work.
-        if messages := _run_offline(link, job, "").stderr.decode(errors="replace").strip():
+        if messages:
             warnings.warn(messages.removeprefix("warning: "), stacklevel=4)
 
     return math.ceil(min(timeout, 2**32 - 1)), sweep, _strings(lists["include"]), _strings(lists["exclude_history"])
 
 
-def _run_offline(link: Link, job: Mapping[str, Any], given: str) -> subprocess.CompletedProcess[bytes]:
+def _run_offline(
+    link: Link, job: Mapping[str, Any], given: str, timeout: float | None = None
+) -> subprocess.CompletedProcess[bytes]:
     """The job has its own process, because deltalake does not work across a fork."""
     environment = link.settings.environment() | {"STOA_OFFLINE_JOB": json.dumps(job), "PYTHONSAFEPATH": "1"}
-    return subprocess.run(_HISTORY_COMMAND, input=given.encode(), env=environment, capture_output=True, check=False)
+    return subprocess.run(
+        _HISTORY_COMMAND, input=given.encode(), env=environment, capture_output=True, timeout=timeout, check=False
+    )
 
 
 def _erase_history(link: Link, job: str) -> Iterator[str]:

@@ -34,7 +34,7 @@ pub(super) struct EraseCommand {
     /// Also remove the values from the files of all nodes now, and wait until the erasure is complete.
     #[arg(long)]
     pub purge: bool,
-    /// How long --purge waits. The purge continues afterwards.
+    /// How long --purge waits once the keys are erased. The purge continues afterwards.
     #[arg(long = "wait", alias = "purge-timeout", value_name = "SECONDS", default_value_t = TIMEOUT_S, requires = "purge")]
     pub purge_timeout: u32,
     #[command(flatten)]

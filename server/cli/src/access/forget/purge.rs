@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use anyhow::bail;
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
+use stoa_env::Transport;
 use stoa_erasure::{ErasureError, Purge, Status};
 use stoa_protocol::erasure_status::ErasureId;
 
@@ -13,6 +15,7 @@ use crate::common::python;
 use crate::common::terminal::note;
 
 pub(super) const TIMEOUT_S: u32 = 600;
+const SWEEP_POLL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
 pub(super) struct PurgeCommand {
@@ -53,9 +56,22 @@ impl PurgeCommand {
                 "command": "sweep", "include": self.include, "exclude_history": self.exclude_history, "history": self.history,
             });
             // Python prints its own errors, and an archiver may still do the work.
-            if let Err(error) = python::command(&self.common.connect, job).and_then(|mut python| Ok(python.status()?)) {
+            if let Err(error) = self.sweep(job, &purge).await {
                 note(&format!("warning: leaving the history tables to the archivers: {error:#}"));
             }
         }
+    }
+
+    async fn sweep(&self, job: Value, purge: &Purge<impl Transport>) -> anyhow::Result<()> {
+        let mut python = python::command(&self.common.connect, job)?.spawn()?;
+        while python.try_wait()?.is_none() {
+            if purge.time_left().is_zero() {
+                python.kill()?;
+                python.wait()?;
+                bail!("the time is up. If no archiver is running, repeat the purge with a longer --wait");
+            }
+            stoa_env::sleep(SWEEP_POLL).await;
+        }
+        Ok(())
     }
 }
