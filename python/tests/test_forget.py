@@ -3,6 +3,7 @@
 import json
 import multiprocessing
 import os
+import re
 import shutil
 import subprocess
 from contextlib import closing
@@ -207,6 +208,26 @@ def test_a_receipt_lists_the_backups_at_every_known_destination(here, request):
     assert listed() == ["second", "first"]
     (here / "first").rename(here / "unmounted")
     assert listed() == [None, "second"]
+
+
+@pytest.mark.full
+def test_the_receipts_remedy_removes_the_values_from_the_backups(here, request):
+    client = start(here / "cluster")
+    request.addfinalizer(client.stop)
+    client.apply(stoa.Project("p"))
+    write(define(client, "savers", Entity("saver", keys={"saver": "Int64"})), ago(days=1), saver=[1, 2])
+    for _ in range(2):
+        command(client, "backup", "backups")
+    earlier = list((here / "backups").rglob("*.rows"))
+    client.forget("saver", saver=1, backups="backups", receipt="receipt.json")
+    [note] = [
+        one["note"] for one in json.loads(Path("receipt.json").read_text())["remaining"] if one["kind"] == "backups"
+    ]
+
+    [remedy] = re.findall("`stoa (.*?)`", note)
+    command(client, *remedy.replace("DEST", "backups").split())
+    assert earlier and not any(file.exists() for file in earlier)
+    assert [one["backup"] for one in client.forget("saver", saver=1, backups="backups").remaining["backups"]] == [3]
 
 
 def test_get_does_not_promise_that_an_erasure_ends(cluster):

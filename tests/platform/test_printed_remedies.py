@@ -1,6 +1,8 @@
 """Provokes errors that name a remedy, and follows it."""
 
+import json
 import os
+import re
 import subprocess
 from pathlib import Path
 
@@ -59,3 +61,37 @@ def test_a_node_starts_once_its_data_directory_is_writable(testbed):
 
     data.chmod(0o700)
     cluster.up()
+
+
+def test_the_advice_for_a_lost_node_works_with_one_node_per_zone(cluster):
+    def advice():
+        return [one["advice"] for one in json.loads(cluster.http("/v1/cluster").body)["findings"]]
+
+    cluster.apply(project("shop"), CUSTOMER, *table(SCORES))
+    cluster.write(SCORES, {1: 10})
+    cluster.lose(3)
+    [text] = until(lambda: [text for text in advice() if "gone for good" in text])
+    for command in re.findall("`stoa (.*?)`", text):
+        cluster.must(*command.split())
+    assert "same ID and zone and an empty data directory" in text
+    cluster.up()
+    until(lambda: not advice())
+    cluster.kill(1)
+    cluster.reads(SCORES, {1: 10})
+
+
+def test_a_member_leaves_a_lost_home_while_another_member_serves_its_mirrored_project(testbed, federation):
+    (home, member), owner = federation, testbed.cluster("people")
+    until(lambda: owner.join(home), lambda result: result.code == 0)
+    home.apply(project("shop", cluster="people", mirrors=["ranking"]), CUSTOMER, *table(SCORES))
+    owner.write(SCORES, {1: 10})
+    member.reads(SCORES, {1: 10})
+    home.lose()
+
+    leave = "federation", "leave", "--force", "--yes"
+    refusal = member.run(*leave).output
+    [promote] = re.findall("`stoa (.*?)`", refusal)
+    assert "cluster people still serves" in member.run(*promote.split(), "--yes").output
+    [option] = re.findall(r"If cluster people still serves it, pass (--[\w-]+)", refusal)
+    member.must(*leave, option)
+    owner.reads(SCORES, {1: 10})

@@ -31,7 +31,8 @@ const OLDER_NODES: &str =
     "Node logs and snapshots. A cluster before version 18 does not purge them until you upgrade it.";
 const TOMBSTONES: &str = "Tombstones, which hold only the keys, until the late horizon.";
 const VERSIONS: &str = "Old object versions and file system snapshots of the history tables, until they expire.";
-const BACKUPS: &str = "Backups, and later ones that share their files. Take one with --full, then prune the others.";
+const BACKUPS: &str = "Backups, and later ones that share their files, until you replace them all with \
+    `stoa backup DEST --full --keep 1`.";
 const SETS: &str = "The saved labels of named training sets, and exact minimums, maximums and quantiles in profiles \
     from older releases, until you drop the sets and delete these directories.";
 const ELSEWHERE: &str = "History tables under other destinations, and copies of tables. Name them with --history DEST.";

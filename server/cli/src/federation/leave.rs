@@ -78,12 +78,16 @@ impl LeaveCommand {
                 "Cluster {name} will drop its mirror of {group} ({bound}{rows} rows) and the views that read it."
             ));
             let mut locations = status.projects.iter().map(|location| &location.definition);
-            let is_whole = locations.any(|of| of.project == *project && of.mirrors.contains(name));
-            ensure!(
-                !is_whole || self.discard_rows,
-                "nothing was changed: this may be the last copy of project {project}. Keep it with `stoa federation \
-                 promote {project} --to-cluster {name} --force`, or pass --discard-rows"
-            );
+            let whole = locations.find(|location| location.project == *project && location.mirrors.contains(name));
+            if let Some(location) = whole.filter(|_| !self.discard_rows) {
+                // A cluster that still serves the project cannot be deposed from here.
+                bail!(
+                    "nothing was changed: this may be the last copy of project {project}. If cluster {} still serves \
+                     it, pass --discard-rows. Otherwise keep it with `stoa federation promote {project} --to-cluster \
+                     {name} --force`",
+                    location.cluster
+                );
+            }
         }
         Ok(())
     }
