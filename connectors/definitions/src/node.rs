@@ -3,7 +3,7 @@
 use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
-use serde_saphyr::{Location, Spanned};
+use serde_saphyr::{Location, NonFiniteFloatPolicy, Spanned};
 
 /// A line and column in the parsed text, starting at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,8 +46,28 @@ impl Node {
         let budget = serde_saphyr::budget! { max_nodes: nodes_max, max_total_scalar_bytes: bytes_max };
         // Only `true` and `false` are booleans, because a feature may be called `no`. Source snippets are omitted,
         // because one in every message would make a list of errors hard to read.
-        let options = serde_saphyr::options! { strict_booleans: true, with_snippet: false, budget: budget };
+        let options = serde_saphyr::options! {
+            strict_booleans: true,
+            with_snippet: false,
+            budget: budget,
+            non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
+        };
         serde_saphyr::from_str_with_options(text, options)
+    }
+
+    /// The first literal such as `1e999`, which the parser reads like `.inf`. `lines` are those of the parsed text.
+    pub fn find_overflow(&self, lines: &[&str]) -> Option<Position> {
+        match &self.content {
+            Content::Float(number) if number.is_infinite() => {
+                let Position { line, column } = self.position;
+                let mut literal = lines.get(line.checked_sub(1)?)?.chars().skip(column.saturating_sub(1));
+                let first = literal.find(|character| !"+-.".contains(*character))?;
+                first.is_ascii_digit().then_some(self.position)
+            }
+            Content::List(items) => items.iter().find_map(|item| item.find_overflow(lines)),
+            Content::Mapping(fields) => fields.iter().find_map(|(_, _, value)| value.find_overflow(lines)),
+            _ => None,
+        }
     }
 
     /// Describes the value for an error message.

@@ -108,6 +108,10 @@ pub fn parse_admitted<E>(
                 continue;
             }
         };
+        if let Some(position) = node.find_overflow(&Vec::from_iter(text.lines())) {
+            diagnostics.add(position, "", "the number is too large", "write .inf for infinity, or quote a string");
+            continue;
+        }
         let Some(found) = definition(&mut diagnostics, &node) else { continue };
         let metadata = about(&mut diagnostics, &node, &found);
         let history = history(&mut diagnostics, &node, &found);
@@ -356,6 +360,31 @@ features:
         let found = parse_definitions("x", &text.replace("event_time: none", "ttl: 1h")).unwrap();
         let Definition::Group(group) = &found[1] else { panic!("{found:?}") };
         assert_eq!(group.ttl, Some(Ttl { after_us: 3_600_000_000, on_expired: OnExpired::Expire }));
+    }
+
+    #[test]
+    fn nan_and_infinities_have_their_yaml_spellings_and_no_number_overflows() {
+        let default = |ty: &str, literal: &str| {
+            let head = "kind: feature_group\nproject: p\nname: g\nversion: 1\nentity: e\nfeatures:\n";
+            let text = format!("{head}  - {{name: x, description: é, type: '{ty}', default: {literal}}}");
+            let found = parse_definitions("f.yaml", &text).ok()?;
+            let [Definition::Group(group)] = &found[..] else { panic!("{found:?}") };
+            let feature = &group.features[0];
+            Some(Value::decode(feature.ty, feature.default.as_ref().unwrap()).unwrap().to_string())
+        };
+        for (ty, literal, expected) in [
+            ("Float64", ".nan", Some("NaN")),
+            ("Float32", ".inf", Some("inf")),
+            ("Float64", "-.Inf", Some("-inf")),
+            ("Array<Float64>", "[.NAN, &top +.inf, *top]", Some("[NaN, inf, inf]")),
+            ("Int64", ".inf", None),
+            ("Json", ".nan", None),
+            ("Float64", "1e999", None),
+            ("Array<Float64>", "[1, &low -.5e999]", None),
+            ("String", "12e34567", None),
+        ] {
+            assert_eq!(default(ty, literal).as_deref(), expected, "{ty} {literal}");
+        }
     }
 
     #[test]

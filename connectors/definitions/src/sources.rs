@@ -223,6 +223,10 @@ fn json(node: &Node) -> String {
         Content::Null => "null".into(),
         Content::Bool(value) => value.to_string(),
         Content::Integer(value) => value.to_string(),
+        // JSON has no such numbers, and Avro spells them as strings.
+        Content::Float(value) if value.is_nan() => string("NaN"),
+        Content::Float(f64::INFINITY) => string("Infinity"),
+        Content::Float(f64::NEG_INFINITY) => string("-Infinity"),
         Content::Float(value) => serde_json::Value::from(*value).to_string(),
         Content::Text(text) => string(text),
         Content::List(items) => format!("[{}]", items.iter().map(json).collect::<Vec<_>>().join(",")),
@@ -256,6 +260,8 @@ mod tests {
             parse("schema: {type: record, fields: [{type: ['null', int], default: null}]}\nstart: 1970-01-02").unwrap();
         assert_eq!(source.schema.unwrap(), r#"{"type":"record","fields":[{"type":["null","int"],"default":null}]}"#);
         assert_eq!(source.start, StartPosition::Time(86_400_000_000));
+        let schema = parse("schema: {default: [.nan, .inf, -.inf]}").unwrap().schema;
+        assert_eq!(schema.unwrap(), r#"{"default":["NaN","Infinity","-Infinity"]}"#);
     }
 
     #[test]
