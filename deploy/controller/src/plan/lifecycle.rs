@@ -1,5 +1,7 @@
 //! The cluster as a whole: its creation, its version and its health.
 
+use std::collections::BTreeMap;
+
 use stoa_protocol::hydration::Hydration;
 
 use super::{Action, Decision};
@@ -8,18 +10,18 @@ use crate::units::Seconds;
 use crate::world::{Pod, Set, World};
 
 pub fn create(world: &World, supported: u32) -> Decision {
-    let name = world.settings.object("state");
+    let (name, sizes) = (world.settings.object("state"), sizes_for_a_leader(world));
     match &world.cluster {
         Ok(cluster) => {
             let (cluster_id, formed) = (cluster.id.clone(), cluster.formed);
-            let state = State { cluster_id, formed, version_pin: cluster.version, ..State::default() };
+            let state = State { cluster_id, formed, version_pin: cluster.version, sizes, ..State::default() };
             Decision::act("StateRestored", format!("Restoring {name} from the running cluster"), Action::Save(state))
         }
         Err(why) if world.pods().any(|(_, pod)| pod.started) => {
             Decision::warn("ClusterUnreachable", format!("Cannot restore {name} from the running cluster: {why}"))
         }
         Err(_) => {
-            let state = State { version_pin: supported, ..State::default() };
+            let state = State { version_pin: supported, sizes, ..State::default() };
             let (verb, action) = match world.settings.cluster_id.clone() {
                 Some(cluster_id) => ("Saving the configured", Action::Save(State { cluster_id, ..state })),
                 None => ("Generating a", Action::CreateCluster(state)),
@@ -27,6 +29,16 @@ pub fn create(world: &World, supported: u32) -> Decision {
             Decision::act("ClusterCreated", format!("{verb} cluster ID in {name}"), action)
         }
     }
+}
+
+/// Only the metadata leader knows the members, and its voters can be on any volume. So without a leader, each volume
+/// gets a pod. Those of removed nodes do not join, and scaling stops them again.
+fn sizes_for_a_leader(world: &World) -> BTreeMap<String, u32> {
+    let size = |set: &Set| {
+        let last = set.claims.iter().filter(|claim| !claim.deleted).map(|claim| claim.ordinal).max()?;
+        (last > 0 && world.health().is_none()).then(|| (set.object.name.clone(), last + 1))
+    };
+    world.sets.iter().filter_map(size).collect()
 }
 
 pub fn check_id(world: &World) -> Option<Decision> {

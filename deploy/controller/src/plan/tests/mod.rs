@@ -236,6 +236,19 @@ fn lost_state_and_reset_replica_counts_are_restored() {
 }
 
 #[test]
+fn a_stopped_cluster_that_has_lost_its_state_starts_all_its_members() {
+    let mut model = Model::install("v1", 3);
+    // This leaves the volumes of removed nodes.
+    model.wanted = 2;
+    model.run(2_000);
+    model.assert_settled(2);
+    model.world.sets.iter_mut().for_each(|set| (set.replicas, set.pods) = (0, Vec::new()));
+    model.world.state = State::default();
+    model.run(5_000);
+    model.assert_settled(2);
+}
+
+#[test]
 fn nothing_changes_while_paused() {
     let mut model = Model::install("v1", 1);
     (model.world.settings.paused, model.wanted) = (true, 2);
