@@ -17,7 +17,7 @@ impl Kubernetes {
         for claim in set.claims.iter_mut().filter(|claim| claim.lost.is_none()) {
             let pod = set.pods.iter().find(|pod| pod.ordinal == claim.ordinal && !pod.started);
             let Some((pod, volume)) = pod.zip(claim.volume.as_deref()) else { continue };
-            let evidence = match self.failed_mount(pod, volume).await {
+            let evidence = match self.failed_mount(settings, pod, volume).await {
                 Ok(None) if settings.inspect_volumes => self.missing_machine(volume).await,
                 other => other,
             };
@@ -28,11 +28,16 @@ impl Kubernetes {
         }
     }
 
-    async fn failed_mount(&self, pod: &Pod, volume: &str) -> kube::Result<Option<String>> {
+    async fn failed_mount(&self, settings: &Settings, pod: &Pod, volume: &str) -> kube::Result<Option<String>> {
         let fields = format!("type=Warning,involvedObject.uid={}", pod.object.uid.as_deref().unwrap_or_default());
         let events = self.api::<Event>().list(&ListParams::default().fields(&fields).limit(PAGE)).await?;
+        let machine = match pod.machine.as_ref().filter(|_| settings.inspect_volumes && !events.items.is_empty()) {
+            Some(name) => self.machine(name).await?,
+            None => None,
+        };
         let now = Timestamp::now().as_second();
-        Ok(events.into_iter().find(|event| says_gone(event, volume, now)).and_then(|event| event.message))
+        let evidence = events.into_iter().find(|event| says_gone(event, volume, machine.as_ref(), now));
+        Ok(evidence.and_then(|event| event.message))
     }
 
     async fn missing_machine(&self, volume: &str) -> kube::Result<Option<String>> {
@@ -45,7 +50,8 @@ impl Kubernetes {
     }
 }
 
-fn says_gone(event: &Event, volume: &str, now: i64) -> bool {
+/// `machine` is that of the pod, if it exists and the controller may read it.
+fn says_gone(event: &Event, volume: &str, machine: Option<&Node>, now: i64) -> bool {
     let is_mount = matches!(event.reason.as_deref(), Some("FailedMount" | "FailedAttachVolume"));
     let persists =
         event.count >= Some(2) && event.last_timestamp.as_ref().is_some_and(|at| now - at.0.as_second() <= RECENT_S);
@@ -57,11 +63,16 @@ fn says_gone(event: &Event, volume: &str, now: i64) -> bool {
     let words: Vec<&str> = cause.rsplit([':', '=']).next().unwrap_or_default().split_whitespace().collect();
     let is_named = match words[..] {
         ["path", _, "does", "not", "exist"] => true,
-        // The EBS driver says this when the machine is missing.
-        ["volume" | "disk", id, "not", "found"] => !id.contains("vol-"),
+        // The EBS driver also says this when the machine is missing.
+        ["volume" | "disk", id, "not", "found"] => !id.contains("vol-") || machine.is_some_and(is_ready),
         _ => false,
     };
     is_mount && persists && (is_named || cause.contains("invalidvolume.notfound"))
+}
+
+fn is_ready(machine: &Node) -> bool {
+    let mut conditions = machine.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 /// The label of the only machine that can mount a local volume.
@@ -96,7 +107,7 @@ mod tests {
         let reported = |volume: &str, cause: &str, count: u32, now| {
             let (message, at) = (format!("failed for volume \"{volume}\" : {cause}"), "1970-01-01T00:00:00Z");
             let event = json!({"reason": "FailedMount", "message": message, "count": count, "lastTimestamp": at});
-            says_gone(&serde_json::from_value(event).unwrap(), "pv-1", now)
+            says_gone(&serde_json::from_value(event).unwrap(), "pv-1", None, now)
         };
         let gone = |volume, cause| reported(volume, cause, 2, 60);
         let missing = "rpc error: code = NotFound desc = Volume \"v-1\" not found";
@@ -108,5 +119,18 @@ mod tests {
         assert!(!gone("pv-1", "rpc error: code = NotFound desc = Instance \"i-1\" not found"));
         assert!(!gone("pv-1", "rpc error: code = NotFound desc = Volume \"vol-0a1b\" not found"));
         assert!(!gone("pv-1", "timed out"));
+    }
+
+    #[test]
+    fn a_missing_ebs_volume_counts_only_while_the_machine_is_ready() {
+        let message = "failed for volume \"pv-1\" : rpc error: code = NotFound desc = Volume \"vol-0a1b\" not found";
+        let at = "1970-01-01T00:00:00Z";
+        let event = json!({"reason": "FailedAttachVolume", "message": message, "count": 2, "lastTimestamp": at});
+        let event = serde_json::from_value(event).unwrap();
+        let is_gone = |status: &str| {
+            let machine = json!({"status": {"conditions": [{"type": "Ready", "status": status}]}});
+            says_gone(&event, "pv-1", Some(&serde_json::from_value(machine).unwrap()), 60)
+        };
+        assert_eq!(["True", "False", "Unknown"].map(is_gone), [true, false, false]);
     }
 }

@@ -35,9 +35,7 @@ impl Machines {
         let mut due = Vec::from_iter(used);
         due.sort_by_key(|name| self.0.get(name).map(|machine| machine.read_at));
         for name in due.into_iter().take(READS_MAX) {
-            // The role allows `list`, but not `get`.
-            let params = ListParams::default().fields(&format!("metadata.name={name}"));
-            let node = Api::<Node>::all(kubernetes.client.clone()).list(&params).await?.items.pop().unwrap_or_default();
+            let node = kubernetes.machine(&name).await?.unwrap_or_default();
             let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
             let is_leaving = taints.any(|taint| taint.key == REMOVAL_TAINT);
             let availability_zone = node.labels().get(ZONE_LABEL).cloned();
@@ -50,6 +48,14 @@ impl Machines {
             }
         }
         Ok(())
+    }
+}
+
+impl Kubernetes {
+    pub(super) async fn machine(&self, name: &str) -> kube::Result<Option<Node>> {
+        // The role allows `list`, but not `get`.
+        let params = ListParams::default().fields(&format!("metadata.name={name}"));
+        Ok(Api::<Node>::all(self.client.clone()).list(&params).await?.items.pop())
     }
 }
 
