@@ -30,9 +30,11 @@ def exact_sum(high: str, low: str) -> str:
     """The integer that the sums of both parts stand for, or null if it has more than 38 digits."""
     # The high part alone can exceed 38 digits when the result does not, so it is added in two halves.
     half = f"{high} * {_literal(_LOW_LIMIT // 2)}"
+    # Spark rounds a decimal to 34 digits when it negates it, also in `abs`. `half` has fewer significant ones.
+    rest, limit = f"{half} + {low}", _literal(_INTEGER_MAX)
     return f"""CASE
         WHEN abs({high}) > {_INTEGER_MAX * 3 // 2 // _LOW_LIMIT} THEN NULL
-        WHEN abs({half} + {low}) <= {_literal(_INTEGER_MAX)} - abs({half}) THEN {half} + {low} + {half} END"""
+        WHEN {rest} BETWEEN abs({half}) - {limit} AND {limit} - abs({half}) THEN {rest} + {half} END"""
 
 
 def float_sum(high: str, low: str) -> str:
