@@ -128,6 +128,7 @@ class _OfflineGroup(Target):
 
     def __init__(self, group: Group, options: WriteOptions, meter: Meter) -> None:
         self.max_shrink: float = arguments_of(options).get("max_shrink", _MAX_SHRINK)
+        refuse_second_time(group, group._open(), options)
         table = _await_switches(group, meter)
         self.earlier_loads = {one.block for one in table.state.backfills}
         self.has_unarchived_rows = _await_streamed_rows(group, table, options, meter)
@@ -136,7 +137,6 @@ class _OfflineGroup(Target):
         self.meter, self.is_new, self.is_overwritten, self.is_load = meter, False, False, False
         self.replaced: dict[str, int] | None = None
         rest = {name: value for name, value in options.items() if name not in ("replace", "max_shrink", "at")}
-        refuse_second_time(self, self._open(), options)
         if not self._open().event_time():
             rest["at"] = options.get("at") or self.now()
         self.options = cast(WriteOptions, rest)
