@@ -97,6 +97,7 @@ REGRESSIONS = {
         f"fit_and_retire:{GROUP} score_all:shop/carts log_requests:{GROUP}:archiver_down "
         "log_requests:shop/carts:forget fit_and_retire:shop/carts forget:1",
     ),
+    "logged_rows_after_moves_without_an_archiver": ("erasure history models", f"log_requests:{GROUP}:replicas_move"),
     "new_rows_of_an_erased_key_in_a_recovered_member": (
         "erasure history quorum",
         "forget:2 write:shop/carts:low lose_quorum:ranking:current await_erasures train:shop/carts",
@@ -109,6 +110,10 @@ REGRESSIONS = {
     "history_after_promoting_a_mirror_that_was_once_restored": (
         "history loads mirrors moves rebuilds",
         "replace:shop/carts:even:new:1 rebuild:ranking:restore force_promote:shop train:shop/carts",
+    ),
+    "concurrent_loads": (
+        "history loads",
+        f"load_at_once:{GROUP}:named load_at_once:{GROUP}:unnamed replace_during_load:{GROUP} train:{GROUP}",
     ),
     "open_client_after_a_rebuild": ("rebuilds", "rebuild:home:reapply churn_catalog"),
     "history_after_reverted_volumes": (

@@ -1,11 +1,15 @@
-"""Actions of batch jobs: loads that merge or replace, their retries, and rollbacks from history."""
+"""Actions of batch jobs: loads that merge or replace, their retries and concurrent runs, and rollbacks from history."""
 
 import csv
+import json
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from datetime import datetime
 
 from documents import Document
 from node_processes import stop
+from recovery_cluster import Result
 
 from . import checks
 from .model import GROUPS, KEYS, LATE, STREAMED, Event, Group, Model, now
@@ -58,6 +62,47 @@ def interrupt_replace(world: World, group: str, after_ms: int) -> None:
     model.previous[group], model.groups[group] = before, after
 
 
+@action(GROUPS, ("named", "unnamed"), theme="loads", when=has_long_ttl)
+def load_at_once(world: World, group: str, naming: str) -> None:
+    """The runs write in one session. Only an unnamed one may start over, if it cannot rule out other writes."""
+    events = world.model.new_events(group, KEYS, ["n"], now())
+    command = (*_load(world, group, events), "--json", *["--name=nightly"] * (naming == "named"))
+    results = _run_at_once(world, group, [command] * 3)
+    if any(result.code not in (0, 4) for result in results):
+        raise Violation(Invariant.HEALTH, f"a valid load failed: {world.transcript[-3:]}")
+    reports = [json.loads(line) for result in results for line in result.output.splitlines() if line.startswith("{")]
+    if naming == "named" and len({report["began"] for report in reports if report["rows_written"]}) > 1:
+        raise Violation(Invariant.COPIES, f"concurrent runs wrote a load twice: {world.transcript[-3:]}")
+    world.model.add(group, events)
+
+
+@action(GROUPS, theme="loads", when=can_replace)
+def replace_during_load(world: World, group: str) -> None:
+    """If both succeed, the rows of the merge survive, unless it had ended before the replacement began."""
+    model = world.model
+    replacing = model.new_events(group, KEY_SETS["even"], ["n"], now())
+    merging = model.new_events(group, KEYS, ["n"], now())
+    commands = [(*_load(world, group, replacing, "all.csv"), *REPLACE), _load(world, group, merging)]
+    replaced, merged = (result.code in (0, 4) for result in _run_at_once(world, group, commands))
+    if not merged:
+        # Its message asks for this.
+        merge_rows(world, group, world.rows(merging))
+    loads = json.loads(world.must(world.owner(group), "loads", f"{group}@1", "--json"))["loads"]
+    merge, replacement = (next(load for load in loads if load["mode"] == mode) for mode in ("merge", "replace"))
+    if not replaced or datetime.fromisoformat(merge["ended"]) < datetime.fromisoformat(replacement["started"]):
+        model.add(group, merging)
+        merging = []
+    if replaced:
+        _switch(model, group, model.groups[group].replaced_by([*replacing, *merging]))
+        # The timing decides whether the previous generation has the merge too.
+        del model.previous[group]
+
+
+def _run_at_once(world: World, group: str, commands: list[tuple[object, ...]]) -> list[Result]:
+    with ThreadPoolExecutor(len(commands)) as pool:
+        return list(pool.map(lambda command: world.run(world.owner(group), *command), commands))
+
+
 def _has_many_rows(model: Model, group: str) -> bool:
     return can_replace(model, group) and sum(value is not None for value in model.column(group, "n")) > 2
 
@@ -92,13 +137,13 @@ def rollback_to(world: World, group: str) -> None:
     del world.model.previous[group]
 
 
-def _load(world: World, group: str, events: list[Event]) -> tuple[object, ...]:
-    return _load_rows(world, group, world.rows(events))
+def _load(world: World, group: str, events: list[Event], file: str = "nightly.csv") -> tuple[object, ...]:
+    return _load_rows(world, group, world.rows(events), file)
 
 
-def _load_rows(world: World, group: str, rows: list[Document]) -> tuple[object, ...]:
-    """Writes the input, always under the same name, and returns the command."""
-    path = world.testbed.dir / "nightly.csv"
+def _load_rows(world: World, group: str, rows: list[Document], file: str = "nightly.csv") -> tuple[object, ...]:
+    """Writes the input, usually under the same name, and returns the command."""
+    path = world.testbed.dir / file
     with path.open("w", newline="") as file:
         writer = csv.DictWriter(file, list(rows[0]))
         writer.writeheader()
