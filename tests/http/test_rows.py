@@ -116,6 +116,25 @@ def test_the_newest_event_wins_other_features_stay_and_a_delete_ends_the_row(lab
     assert read(lab, 10).json()["rows"][0]["status"]["title"] == "not_found"
 
 
+def test_a_delete_as_of_now_fails_if_a_row_stays(lab):
+    ahead = (dt.datetime.now(dt.UTC) + dt.timedelta(minutes=4)).isoformat()
+    ok(lab.ask("POST", f"{ALL}/write", json={"rows": [{"id": n, "at": AT, "tiny": 1} for n in (12, 13)]}))
+    ok(lab.ask("POST", f"{ALL}/write", json={"rows": [{"id": n, "at": ahead, "count": 1} for n in (13, 14)]}))
+    keys = {"keys": {"id": [12, 13, 14]}}
+    refusal = lab.ask("POST", f"{ALL}/delete", json=keys).json()
+    assert (refusal.get("code"), refusal.get("may_have_written")) == ("Conflict", True)
+    assert refusal["detail"].startswith("2 of the rows")
+    ok(lab.ask("POST", f"{ALL}/delete", json=keys | {"at": refusal["detail"].split()[-1]}))
+    assert {row["status"]["count"] for row in read(lab, [12, 13, 14]).json()["rows"]} == {"not_found"}
+    ok(lab.ask("POST", f"{ALL}/delete", json=keys))
+
+
+def test_the_description_of_a_feature_group_has_the_cluster_time(lab):
+    ok(lab.ask("POST", "/v1/groups/lab/lands@1/write", json={"rows": [{"land": "fr", "tax": 20}]}))
+    time_us = int(ok(lab.ask("GET", ALL)).headers["Stoa-Cluster-Time-Us"])
+    assert abs(dt.datetime.fromtimestamp(time_us / 1e6, dt.UTC) - dt.datetime.now(dt.UTC)) < dt.timedelta(minutes=5)
+
+
 @pytest.mark.parametrize(
     ("bad", "cause"),
     [

@@ -1,8 +1,10 @@
 //! Describes a feature group or view, limited to what the caller may see.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use axum::Json;
+use axum::http::HeaderMap;
 use serde::Serialize;
 use stoa_catalog::{Catalog, Principal, Visibility};
 use stoa_protocol::about::{About, AboutFeature, FullName, Subject};
@@ -18,6 +20,7 @@ use super::lookup::NamePath;
 use super::remote::cluster_of;
 use crate::http::auth::ApiCaller;
 use crate::http::extract::UrlPath;
+use crate::http::problem::Problem;
 use crate::operator::checks::CheckDefinition;
 
 /// A feature group or view. Unset fields are empty.
@@ -153,15 +156,20 @@ impl OnDemandFeature {
 
 /// Describe a feature group
 #[utoipa::path(get, path = "/v1/groups/{project}/{name}", tag = "catalog", params(NamePath),
-    responses((status = 200, description = "The feature group", body = Description)))]
-pub(super) async fn get_group(caller: ApiCaller, UrlPath(path): UrlPath<NamePath>) -> ApiResult<Description> {
+    responses((status = 200, description = "The feature group", body = Description,
+        headers(("Stoa-Cluster-Time-Us" = i64, description = "Cluster time, in microseconds since 1970")))))]
+pub(super) async fn get_group(
+    caller: ApiCaller,
+    UrlPath(path): UrlPath<NamePath>,
+) -> Result<(HeaderMap, Json<Description>), Problem> {
+    let mut headers = HeaderMap::new();
     let (group, state) = (caller.group(&path).await?, caller.node().state());
     let (describer, visibility) =
         (FeatureDescriber::new(&state.catalog, &caller.who, &group), state.catalog.visibility(&caller.who, &group));
     let shown = group.live_features().filter(|(at, _)| {
         visibility == Visibility::All || matches!(&visibility, Visibility::Some(some) if some.contains(at))
     });
-    Ok(Json(Description {
+    let description = Description {
         name: group.full_name(),
         features: shown.map(|(at, feature)| describer.feature(&feature.name, at)).collect(),
         event_id: EventId::of(&group),
@@ -177,7 +185,11 @@ pub(super) async fn get_group(caller: ApiCaller, UrlPath(path): UrlPath<NamePath
         history_retention_us: state.catalog.history(group.id).and_then(|of| of.definition.setting.retention_us()),
         may_write: state.catalog.may_write(&caller.who, group.id).is_ok(),
         ..annotations(&state.catalog, &caller.who, Subject::Group(path.full()?))
-    }))
+    };
+    if let Ok(time_us) = caller.node().host().wait_for_time(Duration::ZERO).await {
+        headers.insert("stoa-cluster-time-us", time_us.into());
+    }
+    Ok((headers, Json(description)))
 }
 
 /// Describe a view

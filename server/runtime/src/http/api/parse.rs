@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use serde::de::{Deserialize, DeserializeOwned, Deserializer, Error};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, Deserializer, Error};
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 use stoa_client::inputs::find_input;
@@ -22,6 +23,32 @@ pub type Keys = BTreeMap<String, Json>;
 /// From this magnitude on, a float no longer identifies a unique integer.
 const EXACT_FLOAT_MAX: f64 = (1_u64 << 53) as f64;
 const TIME_AS_TEXT: &str = "specify a date or time as a string, such as \"2026-12-24\" or \"2026-12-24T17:05:00Z\"";
+
+/// Bytes from a client that does not know the column's type, as hexadecimal digits.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Bytes<'a> {
+    #[serde(rename = "$bytes")]
+    hex: &'a str,
+}
+
+impl<'a> Bytes<'a> {
+    /// `None` for other JSON. serde alone would also accept an array of one string.
+    fn in_key(json: &'a Json) -> Option<Self> {
+        json.is_object().then(|| Self::deserialize(json).ok()).flatten()
+    }
+
+    /// The string that stands for the same value in a column of this type.
+    fn text(&self, ty: FeatureType) -> Result<String, String> {
+        match (ty, stoa_files::parse_value(FeatureType::Binary, self.hex)?) {
+            (FeatureType::Binary, _) => Ok(self.hex.into()),
+            (FeatureType::String | FeatureType::Json, Value::Binary(bytes)) => String::from_utf8(bytes)
+                .map_err(|error| format!("the bytes are not UTF-8 at byte {}", error.utf8_error().valid_up_to())),
+            (FeatureType::String | FeatureType::Json, _) => Ok(String::new()),
+            _ => Err(format!("bytes are not a value of type {ty}")),
+        }
+    }
+}
 
 /// Builds rows from keys given either by column or by row. Values are in the order of `columns`.
 pub(super) fn rows(
@@ -67,7 +94,12 @@ fn integer_rows(of: &str, columns: &[KeyColumn], keys: &Keys) -> Option<Rows> {
 
 /// Whether a read takes this key for null. An empty string is, whatever the type of its column.
 pub fn is_null_key(json: &Json) -> bool {
-    json.is_null() || json.as_str() == Some("")
+    json.is_null() || key_text(json) == Some("")
+}
+
+/// The characters of a string, or the digits of bytes.
+fn key_text(json: &Json) -> Option<&str> {
+    json.as_str().or_else(|| Some(Bytes::in_key(json)?.hex))
 }
 
 /// Parsing up to `rows_max` rows of keys. A single value is copied into every row.
@@ -80,7 +112,7 @@ pub(super) fn keys_work(
     let (mut count, mut row_bytes) = (by_rows.map_or(1, <[Keys]>::len), columns.len() * size_of::<KeyValue>());
     for given in by_columns.into_iter().flat_map(Keys::values).map(as_list) {
         match given {
-            [Json::String(text)] => row_bytes += text.len().min(2 * KEY_COLUMN_BYTES_MAX),
+            [single] => row_bytes += key_text(single).map_or(0, str::len).min(2 * KEY_COLUMN_BYTES_MAX),
             _ => count = count.max(given.len()),
         }
     }
@@ -178,7 +210,7 @@ pub fn key(row: usize, column: &KeyColumn, json: &Json) -> Result<KeyValue, Rows
             exact.map(KeyValue::Int).ok_or_else(|| format!("{number} is not an exact 64-bit integer"))
         }
         // Check the length before the string is copied for each row. A binary key has two hex digits per byte.
-        (_, Json::String(text)) if text.len() > 2 * KEY_COLUMN_BYTES_MAX => {
+        _ if key_text(json).is_some_and(|text| text.len() > 2 * KEY_COLUMN_BYTES_MAX) => {
             Err(format!("the key is longer than {KEY_COLUMN_BYTES_MAX} bytes"))
         }
         (T::Date | T::Timestamp, Json::Number(_)) => Err(TIME_AS_TEXT.into()),
@@ -188,7 +220,11 @@ pub fn key(row: usize, column: &KeyColumn, json: &Json) -> Result<KeyValue, Rows
         (_, Json::String(text)) if text.is_empty() => Err("the key is an empty string".into()),
         (ty, Json::String(text)) => stoa_files::parse_key(ty, text),
         (_, Json::Null) => Err("the key is null".into()),
-        (ty, other) => Err(format!("{:.60} is not a key of type {ty}", other.to_string())),
+        (ty, other) => match Bytes::in_key(other).map(|bytes| bytes.text(ty.as_feature_type())) {
+            Some(Ok(text)) => return key(row, column, &Json::String(text)),
+            Some(Err(why)) => Err(why),
+            None => Err(format!("{:.60} is not a key of type {ty}", other.to_string())),
+        },
     };
     value.map_err(|why| RowsError::Key { row, column: column.name.clone(), ty: column.ty, why })
 }
@@ -206,8 +242,11 @@ pub(super) fn value(
 fn parse(ty: FeatureType, unit: Option<Unit>, json: &str) -> Result<Value, String> {
     use FeatureType as T;
     let wrong = || format!("{json:.60} is not a value of type {ty}");
-    let quoted: Option<String> =
-        json.starts_with('"').then(|| serde_json::from_str(json)).transpose().map_err(|_| wrong())?;
+    let quoted: Option<String> = match json.as_bytes().first() {
+        Some(b'"') => Some(serde_json::from_str(json).map_err(|_| wrong())?),
+        Some(b'{') => serde_json::from_str::<Bytes>(json).ok().map(|bytes| bytes.text(ty)).transpose()?,
+        _ => None,
+    };
     let text = quoted.as_deref().unwrap_or(json);
     let items = |of| {
         let all: Vec<&RawValue> = serde_json::from_str(text).map_err(|_| wrong())?;
@@ -334,6 +373,23 @@ mod tests {
         assert_eq!(rows(r#"{"a": [1, null], "b": 7}"#), Some(vec![row(Some(1), 7), row(None, 7)]));
         for json in [r#"{"a": [1, 9223372036854775808], "b": 7}"#, r#"{"a": [1, 2], "b": [1, 2, 3]}"#, r#"{"a": 1}"#] {
             assert_eq!(rows(json), None, "{json}");
+        }
+    }
+
+    #[test]
+    fn bytes_are_text_or_binary_by_the_type_of_their_column() {
+        let json = |hex: &str| format!(r#"{{"$bytes": "{hex}"}}"#);
+        let key_of = |ty, hex| key(0, &KeyColumn { name: "id".into(), ty }, &json(hex).parse().unwrap()).ok();
+        assert_eq!(of("String", &json("c3a4")), Ok(Value::String("ä".into())));
+        assert_eq!(of("String", &json("")), Ok(Value::String(String::new())));
+        assert_eq!(of("Json", &json("5b315d")), Ok(Value::String("[1]".into())));
+        assert_eq!(of("Array<String>", &format!("[{}]", json("61"))), of("Array<String>", r#"["a"]"#));
+        assert_eq!(of("Binary", &json("00ff")), Ok(Value::Binary(vec![0, 255])));
+        assert_eq!(key_of(KeyType::String, "c3a4"), Some(KeyValue::String("ä".into())));
+        assert_eq!(key_of(KeyType::Binary, "00ff"), Some(KeyValue::Binary(vec![0, 255])));
+        assert!(is_null_key(&json("").parse().unwrap()));
+        for (ty, hex) in [(KeyType::String, "ff"), (KeyType::Binary, "xy"), (KeyType::Int64, "37")] {
+            assert!(of(&ty.to_string(), &json(hex)).is_err() && key_of(ty, hex).is_none(), "{hex} as {ty}");
         }
     }
 

@@ -17,9 +17,11 @@ public final class FailedRows {
         return batch.rows().size();
     }
 
-    /** The rows, or the keys to delete, as in JSON: times and binary values are strings, and fractions BigDecimal. */
+    /** The rows, or the keys to delete, as in JSON: times and bytes are strings, and fractions BigDecimal. */
     public List<Map<String, Object>> rows() {
-        return batch.rows().stream().map(Json::parseRow).toList();
+        return batch.rows().stream()
+                .map(row -> Write.convert(Json.parseRow(row), (name, value) -> Json.withHex(value)))
+                .toList();
     }
 
     public boolean isDelete() {

@@ -2,6 +2,8 @@ package stoa.client;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import java.io.IOException;
+import java.time.Instant;
+import java.time.temporal.ChronoUnit;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.LinkedHashSet;
@@ -16,16 +18,25 @@ import java.util.Set;
  * @param keyTypes by the name of the key column
  * @param required the key columns and the event time
  * @param columns those and the features
+ * @param clusterTime when the node responded, or 1970 if it did not say
+ * @param receivedNs the value of {@link System#nanoTime} after that
  */
 record GroupDefinition(
         Map<String, String> keyTypes,
         Set<String> required,
         Set<String> columns,
         boolean hasEventTime,
-        boolean hasAggregates) {
+        boolean hasAggregates,
+        Instant clusterTime,
+        long receivedNs) {
 
     static Request<GroupDefinition> request(String group) {
         return Request.get("v1/groups/" + group, GroupDefinition::decode);
+    }
+
+    /** Cluster time at a value of {@link System#nanoTime}. It is early by up to the time that the response took. */
+    Instant clusterTimeAt(long nanoTime) {
+        return clusterTime.plusNanos(nanoTime - receivedNs);
     }
 
     /** Why a row cannot have these columns. */
@@ -67,6 +78,7 @@ record GroupDefinition(
     }
 
     private static GroupDefinition decode(Response response) throws IOException {
+        long receivedNs = System.nanoTime();
         JsonNode body = Json.parseOrMissing(response.copyBody());
         if (body.path("keys").isEmpty() || !body.path("features").isArray()) {
             throw new IOException("the response is not the description of a feature group");
@@ -85,6 +97,8 @@ record GroupDefinition(
             columns.add(feature.path("name").asText());
             hasAggregates |= feature.hasNonNull("aggregate");
         }
-        return new GroupDefinition(keyTypes, required, columns, body.hasNonNull("event_time"), hasAggregates);
+        Instant clusterTime = Instant.EPOCH.plus(response.clusterTimeUs(), ChronoUnit.MICROS);
+        return new GroupDefinition(
+                keyTypes, required, columns, body.hasNonNull("event_time"), hasAggregates, clusterTime, receivedNs);
     }
 }

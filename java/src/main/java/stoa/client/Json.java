@@ -11,6 +11,7 @@ import java.time.Instant;
 import java.time.LocalDate;
 import java.util.Collection;
 import java.util.HexFormat;
+import java.util.List;
 import java.util.Map;
 import java.util.stream.IntStream;
 
@@ -18,6 +19,9 @@ import java.util.stream.IntStream;
 final class Json {
     private static final ObjectMapper MAPPER =
             new ObjectMapper().enable(JsonGenerator.Feature.WRITE_BIGDECIMAL_AS_PLAIN);
+
+    /** The field of an object that holds bytes. The node knows the column's type, and reads them as text or binary. */
+    private static final String BYTES = "$bytes";
 
     private Json() {}
 
@@ -46,6 +50,15 @@ final class Json {
         } catch (IOException impossible) {
             throw new UncheckedIOException(impossible);
         }
+    }
+
+    /** A value of {@link #parseRow}, with bytes as a hexadecimal string. */
+    static Object withHex(Object value) {
+        return switch (value) {
+            case Map<?, ?> bytes -> bytes.get(BYTES);
+            case List<?> items -> items.stream().map(Json::withHex).toList();
+            case null, default -> value;
+        };
     }
 
     static boolean isInteger(Object value) {
@@ -79,7 +92,7 @@ final class Json {
             return value.toString();
         }
         if (value instanceof byte[] bytes) {
-            return HexFormat.of().formatHex(bytes);
+            return Map.of(BYTES, HexFormat.of().formatHex(bytes));
         }
         String found = value.getClass().getName();
         throw new IllegalArgumentException(

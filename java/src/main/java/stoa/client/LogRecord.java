@@ -130,6 +130,8 @@ record LogRecord(LogEntry entry, Layout layout, int rows, byte[] read, byte[] va
             size += 3L * text.length();
         } else if (value instanceof float[] items) {
             size += 16L * items.length;
+        } else if (value instanceof Map<?, ?> bytes) {
+            size += sizeOf(bytes.values());
         } else if (value instanceof Iterable<?> items) {
             for (Object item : items) {
                 size += sizeOf(item);

@@ -39,7 +39,7 @@ public final class Read {
 
     /**
      * A key column: a value for each row, or one for all. Integers, String, Boolean, byte[], LocalDate, Instant. A null
-     * gives {@link Status#NOT_FOUND} for the feature groups that need this key.
+     * gives {@link Status#NOT_FOUND} for the feature groups that need this key. For a String, byte[] is UTF-8.
      */
     public Read keys(String column, List<?> values) {
         return new Read(

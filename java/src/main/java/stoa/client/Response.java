@@ -42,6 +42,7 @@ final class Response {
     private String instance;
     private String deprecation;
     private long readTimeUs;
+    private long clusterTimeUs;
 
     /** Prepares a complete response for reuse. */
     Response reset() {
@@ -103,6 +104,11 @@ final class Response {
     /** The Stoa-Read-Time-Us header, or 0. */
     long readTimeUs() {
         return readTimeUs;
+    }
+
+    /** The Stoa-Cluster-Time-Us header, or 0. */
+    long clusterTimeUs() {
+        return clusterTimeUs;
     }
 
     ByteBuffer body() {
@@ -170,6 +176,8 @@ final class Response {
             deprecation = value(text);
         } else if (hasName(text, "stoa-read-time-us:")) {
             readTimeUs = parseTime(value(text));
+        } else if (hasName(text, "stoa-cluster-time-us:")) {
+            clusterTimeUs = parseTime(value(text));
         }
         return State.HEADERS;
     }

@@ -13,8 +13,13 @@ record RowBatch(Header header, List<byte[]> rows) {
      *
      * @param columns null for deletes
      * @param at the event time of deletes, or null for the node's time
+     * @param calledNs if {@code at} is from the local clock, the value of {@link System#nanoTime} then; otherwise null
      */
-    record Header(String group, Set<String> columns, Instant at) {
+    record Header(String group, Set<String> columns, Instant at, Long calledNs) {
+        Header(String group, Set<String> columns, Instant at) {
+            this(group, columns, at, null);
+        }
+
         boolean isDelete() {
             return columns == null;
         }

@@ -3,6 +3,7 @@ package stoa.client;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -27,6 +28,11 @@ public final class RowWriter implements AutoCloseable {
     private static final int ROW_BYTES_MAX = Write.BODY_BYTES_MAX - 1_024;
 
     private static final long FOREVER_NS = Long.MAX_VALUE;
+
+    /** How long a sample of cluster time is used. Clocks drift by well under a millisecond in this time. */
+    private static final Duration CLOCK_AGE_MAX = Duration.ofSeconds(10);
+    /** The longest that a new sample may delay the rows. */
+    private static final Duration CLOCK_DEADLINE = Duration.ofSeconds(2);
 
     private final String group;
     private final BufferOptions options;
@@ -76,11 +82,17 @@ public final class RowWriter implements AutoCloseable {
         return buffer.add(List.of(encode(row)), 0);
     }
 
-    /** Adds deletes as of now. Each map holds the key columns of one row. */
+    /**
+     * Adds deletes as of now, by cluster time or the local clock, whichever is later. Each map holds the key columns of
+     * one row. Newer values are kept.
+     */
     public void delete(List<? extends Map<String, ?>> keys) {
         // The time of sending would also delete the rows that are added in the meantime. Without event times, a node
         // dates both in the order of their requests.
-        delete(keys, new RowBatch.Header(group, null, definition.hasEventTime() ? Instant.now() : null));
+        var header = definition.hasEventTime()
+                ? new RowBatch.Header(group, null, Instant.now(), System.nanoTime())
+                : new RowBatch.Header(group, null, null);
+        delete(keys, header);
     }
 
     /** Adds deletes as of an event time. Newer values are kept. */
@@ -238,9 +250,26 @@ public final class RowWriter implements AutoCloseable {
         listeners.emit(listener -> listener.onWriterClosed(this));
     }
 
+    /** Moves deletes from a slow local clock forward to the cluster time of their call. */
+    private RowBatch dated(RowBatch batch) {
+        RowBatch.Header header = batch.header();
+        if (header.calledNs() == null) {
+            return batch;
+        }
+        if (System.nanoTime() - definition.receivedNs() > CLOCK_AGE_MAX.toNanos()) {
+            try {
+                definition = calls.describe(CLOCK_DEADLINE);
+            } catch (RuntimeException unavailable) {
+                // The previous sample has only drifted. If the cause lasts, the delete fails with it.
+            }
+        }
+        Instant at = Collections.max(List.of(header.at(), definition.clusterTimeAt(header.calledNs())));
+        return new RowBatch(new RowBatch.Header(group, null, at), batch.rows());
+    }
+
     private Delivery.Stop deliver(RowBatch batch, Delivery.Progress progress) {
         try {
-            return new Delivery(calls, options.timeout, progress).send(batch);
+            return new Delivery(calls, options.timeout, progress).send(dated(batch));
         } catch (Error error) {
             // Such as a full heap. If the thread ended, flushes would wait forever.
             return new Delivery.Stop(

@@ -41,7 +41,10 @@ public final class Write {
         return new Write(group, Operation.WRITE, rows.size(), Map.of("rows", convert(rows, Json::value)));
     }
 
-    /** Deletes up to 4,096 rows as of now. Each map holds the key columns of one row. */
+    /**
+     * Deletes up to 4,096 rows as of now. Each map holds the key columns of one row. If a row stays because it is dated in
+     * the future, the call throws an {@link OutcomeUnknownException} whose problem has the code {@code Conflict}.
+     */
     public static Write delete(String group, List<? extends Map<String, ?>> keys) {
         return new Write(group, Operation.DELETE, keys.size(), Map.of("rows", convert(keys, Json::key)));
     }

@@ -1,5 +1,6 @@
 package stoa.client;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertArrayEquals;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNull;
@@ -250,6 +251,32 @@ class ClusterTest {
             assertEquals(
                     List.of(0),
                     client.write(Write.rows("lab/all@1", List.of(row)), LONG).older());
+        }
+    }
+
+    @Test
+    void bytesForAStringAreItsText() throws Exception {
+        byte[] land = "österreich".getBytes(UTF_8), title = "Größe".getBytes(UTF_8), notText = {-1};
+        Map<String, Object> row = Map.of("id", 11, "at", MOMENT, "title", title, "tags", List.of(title));
+        try (var client = cluster().key(given("WRITER")).build()) {
+            client.write(Write.rows("lab/all@1", List.of(row)), LONG);
+            try (RowWriter writer = client.rowWriter("lab/lands@1")) {
+                writer.write(Map.of("land", land, "tax", 20));
+            }
+            Read read = READ.keys("id", 11).keys("land", List.of(land, "österreich"));
+            try (Answer answer = client.read(read.linearizable(), LONG)) {
+                assertEquals("Größe", answer.column("title").get(0));
+                assertEquals(List.of("Größe"), answer.column("tags").get(0));
+                assertEquals(20, answer.column("tax").getLong(0, -1));
+                assertEquals(20, answer.column("tax").getLong(1, -1));
+            }
+            assertEquals("BadKey", rejection(client, READ.key("land", notText)).code());
+            RowWriter writer = client.rowWriter("lab/origins@1");
+            writer.write(Map.of("id", 11, "origin", notText));
+            List<FailedRows> failed =
+                    assertThrows(BufferedWriteException.class, writer::close).failed();
+            assertEquals(
+                    List.of(Map.of("id", 11, "origin", "ff")), failed.getFirst().rows());
         }
     }
 

@@ -10,7 +10,7 @@ final class LoggedRequests {
     public static void main(String[] arguments) {
         Read read = Read.view(arguments[1])
                 .keys("item", Arrays.asList(1, 2, 3, 4, null, 2, 1, 4, 3, 1))
-                .key("land", "de")
+                .key("land", "de".getBytes())
                 .input("budget", IntStream.range(0, 10).mapToObj(n -> n / 3.0).toList())
                 .input("basket", List.of(List.of(1, 2)));
         try (var client = StoaClient.builder().node(arguments[0], "a").build();
@@ -31,6 +31,9 @@ final class LoggedRequests {
                         IntStream.range(0, 10).mapToDouble(n -> n / 7.0).toArray())
                 .prediction("share", new float[] {0.1f})
                 .prediction(
-                        "label", IntStream.range(0, 10).mapToObj(n -> "l" + n).toList());
+                        "label",
+                        IntStream.range(0, 10)
+                                .mapToObj(n -> ("l" + n).getBytes())
+                                .toList());
     }
 }

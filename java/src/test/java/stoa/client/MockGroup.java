@@ -1,6 +1,9 @@
 package stoa.client;
 
 import com.fasterxml.jackson.databind.JsonNode;
+import java.time.Duration;
+import java.time.Instant;
+import java.time.temporal.ChronoUnit;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -21,6 +24,9 @@ final class MockGroup implements MockNode.Handler {
     final Queue<Callable<byte[]>> faults = new ConcurrentLinkedQueue<>();
     /** Any of {@code event_time} and {@code aggregate}. */
     volatile String traits = "event_time";
+
+    /** How far cluster time is ahead of the local clock. */
+    volatile Duration clockLead = Duration.ZERO;
 
     volatile List<String> features = List.of("n", "m");
 
@@ -62,6 +68,9 @@ final class MockGroup implements MockNode.Handler {
         Map<String, Object> body = new HashMap<>(Map.of("features", described));
         body.put("keys", List.of(Map.of("name", "id", "type", "Int64")));
         body.put("event_time", traits.contains("event_time") ? "at" : null);
-        return MockNode.reply(200, Json.encode(body));
+        long timeUs = ChronoUnit.MICROS.between(Instant.EPOCH, Instant.now().plus(clockLead));
+        return new String(MockNode.reply(200, Json.encode(body)))
+                .replaceFirst("\r\n", "\r\nStoa-Cluster-Time-Us: " + timeUs + "\r\n")
+                .getBytes();
     }
 }

@@ -8,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import com.fasterxml.jackson.databind.JsonNode;
 import java.io.IOException;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.HashSet;
@@ -28,6 +29,7 @@ import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
+import org.junit.jupiter.params.provider.ValueSource;
 
 class RowWriterTest extends MockFixture {
     /** Sends only when it must. */
@@ -254,7 +256,7 @@ class RowWriterTest extends MockFixture {
 
             @Override
             public GroupDefinition describe(Duration deadline) {
-                return new GroupDefinition(Map.of(), Set.of(), Set.of("n", "m"), true, false);
+                return new GroupDefinition(Map.of(), Set.of(), Set.of("n", "m"), true, false, Instant.EPOCH, 0);
             }
 
             @Override
@@ -275,6 +277,21 @@ class RowWriterTest extends MockFixture {
                         .size());
         assertEquals(-1, calls.throttled);
         assertEquals(0, writer.bufferedBytes());
+    }
+
+    @ParameterizedTest
+    @ValueSource(ints = {-24, 24})
+    void aDeleteHasTheLaterOfClusterTimeAndLocalTime(int leadHours) {
+        group.clockLead = Duration.ofHours(leadHours);
+        Duration expectedLead = Duration.ofHours(Math.max(leadHours, 0));
+        Instant earliest = Instant.now().plus(expectedLead).minusMillis(1), latest;
+        try (RowWriter writer = open(LAZY)) {
+            writer.delete(List.of(Map.of("id", 1)));
+            latest = Instant.now().plus(expectedLead).plusMillis(1);
+        }
+        String body = List.copyOf(node.requests).getLast().split("\r\n\r\n")[1];
+        Instant at = Instant.parse(Json.parseOrMissing(body.getBytes()).path("at").asText());
+        assertTrue(at.isAfter(earliest) && at.isBefore(latest), body);
     }
 
     @Test
@@ -386,7 +403,7 @@ class RowWriterTest extends MockFixture {
         var calls = new Delivery.Calls() {
             @Override
             public GroupDefinition describe(Duration deadline) {
-                return new GroupDefinition(Map.of(), Set.of(), Set.of("n"), true, true);
+                return new GroupDefinition(Map.of(), Set.of(), Set.of("n"), true, true, Instant.EPOCH, 0);
             }
 
             @Override
