@@ -12,6 +12,8 @@ import stoa
 from stoa._program import PROGRAM
 from support import command, local_cluster
 
+pytestmark = pytest.mark.full
+
 ENTITY = stoa.Entity("item", keys={"id": "Int64"})
 GROUP = stoa.FeatureGroup(
     "items", project="lab", entity=ENTITY, event_time="at", features=[stoa.Feature("price", "Float64")], history=True
@@ -71,7 +73,6 @@ def run(*arguments):
     return subprocess.run([PROGRAM, *arguments], stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120)
 
 
-@pytest.mark.full
 @with_each_marker
 def test_a_renamed_folder_works_at_once(here, marker):
     old = create(here / "old", marker)
@@ -88,7 +89,6 @@ def test_a_renamed_folder_works_at_once(here, marker):
     assert not old.exists()
 
 
-@pytest.mark.full
 @with_each_marker
 def test_a_copy_changes_nothing_of_its_original(here, marker):
     original = create(here / "original", marker)
@@ -113,7 +113,6 @@ def test_a_copy_changes_nothing_of_its_original(here, marker):
         assert client.view(VIEW).get([1, 2], max_age=0, timeout=60).to_dict()["price"] == [1.0, None]
 
 
-@pytest.mark.full
 def test_a_copy_shares_neither_a_linked_history_nor_backups(here):
     with local_cluster("stoa-data") as client:
         fill(client, here / "work")
@@ -136,7 +135,7 @@ def test_a_copy_shares_neither_a_linked_history_nor_backups(here):
     assert files(here / "history", here / "work", here / "shared") == before
 
 
-@pytest.mark.parametrize("marker", ["current", pytest.param("empty", marks=pytest.mark.full)])
+@with_each_marker
 def test_a_copy_never_reaches_its_running_original(here, marker, monkeypatch):
     monkeypatch.setattr("stoa._local._has_offline_extra", lambda: False)
     with local_cluster("original/stoa-data") as client:

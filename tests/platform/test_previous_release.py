@@ -38,7 +38,8 @@ for customer in map(int, sys.stdin):
 
 
 def released_package() -> Path:
-    return Path(os.environ.get("STOA_TEST_RELEASED_PACKAGE") or pytest.skip("STOA_TEST_RELEASED_PACKAGE is not set"))
+    directory = os.environ.get("STOA_TEST_RELEASED_PACKAGE") or pytest.skip("STOA_TEST_RELEASED_PACKAGE is not set")
+    return Path(directory).resolve()
 
 
 @contextmanager
