@@ -2,7 +2,8 @@
 
     write_files.py FOLDER
 
-tests/tests/real_writers.rs runs it, loads each file, and knows what the rows are. PySpark is left out without Java.
+real_writers.rs runs it, loads each file, and knows what the rows are. PySpark is left out without Java. Files with
+"variant" in their name also have a column `doc` that is or contains a variant.
 """
 
 import datetime as dt
@@ -111,6 +112,7 @@ def duckdb_files(table: pa.Table, out: pathlib.Path) -> None:
     for name, source, options in [
         ("duckdb.parquet", "t", "FORMAT parquet"),
         ("duckdb_zstd.parquet", "t", "FORMAT parquet, COMPRESSION zstd, ROW_GROUP_SIZE 2048"),
+        ("duckdb_variant.parquet", "(SELECT *, {'a': id, 'b': name}::VARIANT AS doc FROM t)", "FORMAT parquet"),
         ("duckdb.csv", flat, "FORMAT csv, HEADER"),
         ("duckdb_lists.csv", "t", "FORMAT csv, HEADER"),
         ("duckdb_tabs.csv", flat, "FORMAT csv, HEADER, DELIMITER '\t'"),
@@ -143,6 +145,15 @@ def spark_files(table: pa.Table, out: pathlib.Path) -> None:
     frame.withColumn("part", frame["id"] % 2).write.partitionBy("part").option("compression", "gzip").parquet(
         str(out / "spark_partitions")
     )
+    variant = "parse_json(to_json(named_struct('a', id, 'b', name)))"
+    for name, doc, is_shredded in [
+        ("spark_variant", variant, False),
+        ("spark_variant_shredded", variant, True),
+        ("spark_variant_nested", f"array(named_struct('v', {variant}))", True),
+        ("spark_variant_in_map", f"map('k', {variant})", False),
+    ]:
+        spark.conf.set("spark.sql.variant.writeShredding.enabled", is_shredded)
+        frame.selectExpr("*", f"{doc} AS doc").write.parquet(str(out / name))
     spark.stop()
     (out / "for_spark.tmp").unlink()
 

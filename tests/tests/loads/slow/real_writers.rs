@@ -53,10 +53,13 @@ fn values(i: i64) -> Vec<Value> {
     ]
 }
 
+fn options() -> LoadOptions {
+    LoadOptions { unknown_columns: stoa::load::UnknownColumns::Ignore, ..LoadOptions::new(NOW) }
+}
+
 /// Checks each row of a file or directory against the values that were written.
 fn check(path: &Path, group: &FeatureGroup) -> anyhow::Result<()> {
-    let options = LoadOptions { unknown_columns: stoa::load::UnknownColumns::Ignore, ..LoadOptions::new(NOW) };
-    let source = SourceFile::open(path, group, options)?;
+    let source = SourceFile::open(path, group, options())?;
     let features = source.features();
     ensure!(features.len() >= 9, "it has {} features", features.len());
     let mut seen = vec![false; ROWS as usize];
@@ -98,5 +101,14 @@ fn files_from_common_libraries_load_with_their_original_values() -> anyhow::Resu
     let wrong = files.iter().filter_map(|file| Some(format!("{}: {:#}", file.display(), check(file, &group).err()?)));
     let wrong: Vec<String> = wrong.collect();
     ensure!(wrong.is_empty(), "{} of {} files:\n{}", wrong.len(), files.len(), wrong.join("\n"));
+
+    files.retain(|file| file.file_name().is_some_and(|name| name.to_string_lossy().contains("variant")));
+    ensure!(!files.is_empty(), "no file has a variant");
+    let documents = FeatureGroup::simple(1, "t", &[("id", KeyType::Int64)], &[("doc", FeatureType::Json)]);
+    for file in files {
+        let error = SourceFile::open(&file, &documents, options()).err().map(|error| error.to_string());
+        let is_refused = error.as_ref().is_some_and(|error| error.contains("column doc is of the variant type"));
+        ensure!(is_refused, "{}: {error:?}", file.display());
+    }
     Ok(())
 }
