@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use stoa_protocol::ClusterId;
 
-use super::directory::{HISTORY_DIR, Place};
+use super::directory::{DIR, HISTORY_DIR, Place};
 use super::marker::Marker;
 
 /// A path that the directory, or the one that it is a copy of, has had.
@@ -32,12 +32,15 @@ impl Origin {
         Some(if is_copy { Self::Copied(stored.dir) } else { Self::Renamed(stored.dir) })
     }
 
-    /// The origins of a directory with an empty marker, as far as its cluster's destinations reveal them.
+    /// The origins of a directory with an empty marker, as far as its cluster's destinations reveal them. Of two copies
+    /// in one folder, the one with the default name is taken for the original.
     pub fn from_destinations(destinations: &BTreeSet<String>, dir: &Path, cluster: ClusterId) -> Vec<Self> {
-        let mut found = Vec::new();
+        let sibling = Some(dir.with_file_name(DIR)).filter(|sibling| has_other_copy(sibling, dir, cluster));
+        let mut found = Vec::from_iter(sibling.map(Self::Copied));
         for destination in destinations.iter().map(Path::new).filter(|path| path.is_absolute()) {
             let around = destination.parent().filter(|_| destination.ends_with(HISTORY_DIR)).map(Path::to_owned);
-            let beside = destination.ancestors().skip(1).map(|folder| folder.join(dir.file_name().unwrap_or_default()));
+            let names = [dir.file_name().unwrap_or_default(), DIR.as_ref()];
+            let beside = destination.ancestors().skip(1).flat_map(|folder| names.map(|name| folder.join(name)));
             for former in around.into_iter().chain(beside) {
                 if has_other_copy(&former, dir, cluster) {
                     found.push(Self::Copied(former));
@@ -90,6 +93,17 @@ fn is_same(left: &Path, right: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unmarked_copy_beside_its_original_is_found_and_the_original_is_no_copy() {
+        let root = tempfile::tempdir().unwrap();
+        let (original, copy) = (root.path().join(DIR), root.path().join("copy"));
+        let cluster = Place::create(&original).unwrap().cluster();
+        assert!(std::process::Command::new("cp").arg("-R").args([&original, &copy]).status().unwrap().success());
+        let destinations = BTreeSet::from(["s3://bucket/backups".to_owned()]);
+        assert_eq!(Origin::from_destinations(&destinations, &original, cluster), []);
+        assert_eq!(Origin::from_destinations(&destinations, &copy, cluster), [Origin::Copied(original)]);
+    }
 
     #[test]
     fn a_path_follows_only_if_its_files_have_come_along() {
