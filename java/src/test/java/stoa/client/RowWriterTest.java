@@ -290,7 +290,8 @@ class RowWriterTest extends MockFixture {
             latest = Instant.now().plus(expectedLead).plusMillis(1);
         }
         String body = List.copyOf(node.requests).getLast().split("\r\n\r\n")[1];
-        Instant at = Instant.parse(Json.parseOrMissing(body.getBytes()).path("at").asText());
+        Instant at =
+                Instant.parse(Json.parseOrMissing(body.getBytes()).path("at").asText());
         assertTrue(at.isAfter(earliest) && at.isBefore(latest), body);
     }
 
