@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from ..._inputs import to_python
+from ..._values import to_python
 from ...encoders import Buckets, Encoder, Hash, Impute, MinMaxScale, OneHot, Ordinal, RobustScale, StandardScale
 from ...errors import InvalidInput
 from .columns import Column, Columns, table_text
