@@ -209,13 +209,13 @@ def test_a_purge_ends_in_time_although_a_rewrite_hangs(here, request):
     saved = file.rename("saved.parquet")
     os.mkfifo(file)
 
-    arguments = [stoa._program.PROGRAM, "forget", "purge", "--wait=1"]
+    arguments = [stoa._program.PROGRAM, "forget", "purge", "--wait=5"]
     done = subprocess.run(arguments, env=variables(client), capture_output=True, text=True, timeout=90)
     assert done.returncode == 3 and "longer --wait" in done.stderr
     with pytest.warns(UserWarning, match="longer timeout"), pytest.raises(stoa.IncompleteErasure, match="slow_v1"):
-        client.purge_erasures(timeout=1)
+        client.purge_erasures(timeout=5)
     saved.replace(file)
-    assert [one.state for one in client.purge_erasures()] == ["complete"]
+    assert [one.state for one in client.purge_erasures(timeout=float("inf"))] == ["complete"]
     assert files_with(here / "history", VALUE) == []
 
 

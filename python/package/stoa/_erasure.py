@@ -23,6 +23,8 @@ from .errors import IncompleteErasure, InvalidInput, Unavailable, _in_python_ter
 Paths = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
 
 _HISTORY_COMMAND = (sys.executable, "-m", "stoa.offline")
+# `subprocess` passes its timeout to `poll`, as milliseconds in 31 bits.
+_SWEEP_S_MAX = 2_000_000
 
 
 def forget(
@@ -135,7 +137,7 @@ def _purge_options(
     def sweep(seconds: float) -> None:
         job = {"command": "sweep", **{name: _strings(values) for name, values in lists.items()}}
         try:
-            messages = _run_offline(link, job, "", seconds).stderr.decode(errors="replace").strip()
+            messages = _run_offline(link, job, "", min(seconds, _SWEEP_S_MAX)).stderr.decode(errors="replace").strip()
         except subprocess.TimeoutExpired:
             messages = "the time is up. If no archiver is running, repeat the purge with a longer timeout"
         # A failure is only a warning, because an archiver may still do the work.
