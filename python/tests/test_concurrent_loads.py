@@ -81,24 +81,18 @@ def test_runs_at_once_give_rows_without_event_times_one_time(define, options):
     assert len({report["began"] for report in reports if report["rows_written"]}) == 1
 
 
-def test_a_run_under_an_older_definition_does_not_count_the_events_again(client):
-    entity = stoa.Entity("concurrent", keys={"id": "Int64"})
-
-    def define(*features):
-        columns = [stoa.Feature(name, "Int64") for name in features]
-        group = stoa.FeatureGroup(
-            "concurrent", project="p", entity=entity, features=columns, event_time="ts", aggregates=[TOTAL]
-        )
-        client.apply(entity, group)
-        return client.group(group)
-
-    with job_of(define("x")) as first:
+def test_a_run_under_another_schema_version_does_not_count_the_events_again(sums):
+    group, view = sums
+    with job_of(group) as first:
+        # Staging a generation raises the version.
+        with LoadJob(group, {"replace": True}, input="an abandoned rollback", as_of_us=0):
+            pass
         with pytest.raises(stoa.InvalidInput, match="another run of this load is starting"):
-            job_of(define("x", "y"))
+            job_of(group)
         first.finish([first.token.write([frame({1: 1})], 0)])
-    with job_of(group := define("x", "y")) as again:
+    with job_of(group) as again:
         assert again.skipped
-    assert group.scan().to_arrow()["total"].to_pylist() == [1]
+    assert read(view, 1, feature="total") == [1]
 
 
 @pytest.mark.full
