@@ -37,7 +37,7 @@ from spark_support import from_spark, to_spark
 from stoa import Aggregate, _native
 from stoa.encoders import Buckets, Encoder, Hash, Impute, MinMaxScale, OneHot, Ordinal, RobustScale, StandardScale
 
-pytestmark = pytest.mark.filterwarnings("ignore:.*(is constant|nearly all values)")
+pytestmark = pytest.mark.filterwarnings("ignore:.*(is constant|nearly all values|recently read)")
 RUNS = ["duckdb-0", *(pytest.param(run, marks=pytest.mark.full) for run in ("duckdb-1", "duckdb-2", "spark-3"))]
 
 KEYS = list(range(40))
