@@ -29,8 +29,9 @@ def is_constant(feature: OnDemandFeature, tables: Mapping[str, Sequence[Any]], c
     return is_known
 
 
-def _varies(definition: Mapping[str, Any], column: Column, found: Distribution) -> bool:
-    kind, results = _TYPES[column.kind], set()
+def _varies(definition: dict[str, Any], column: Column, found: Distribution) -> bool:
+    kind = _TYPES[column.kind]
+    results: set[str] = set()
     batches = len(found.values) // _BATCH_VALUES + 1
     for start in range(batches):
         # Each batch spans the whole range of values, so the first usually decides.
