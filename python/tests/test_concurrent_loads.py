@@ -160,6 +160,16 @@ def test_a_replacement_keeps_a_load_that_began_after_it(sums):
     assert read(view, 0, 1, feature="total") == [11, 1]
 
 
+def test_a_frame_that_is_written_again_during_a_replacement_is_kept(client, define):
+    group, view = define({"x": "Int64"}, event_time="ts")
+    group.write(rows := frame(dict.fromkeys(KEYS, 1)))
+    replacing = client.group(group.name)
+    with job_of(replacing, replace=True, max_shrink=1) as job:
+        group.write(rows)
+        job.finish([job.token.write([frame({-1: 2})], 0)])
+    assert read(view, -1, 0) == [2, 1]
+
+
 def test_a_load_that_resumes_during_a_replacement_does_not_report_success(sums):
     group, _ = sums
     with job_of(group) as interrupted:

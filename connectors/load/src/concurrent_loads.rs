@@ -89,17 +89,17 @@ pub(super) async fn check_not_replaced<T: Transport>(group: &Group<T>, session_u
 }
 
 fn is_replaced_since(generations: &Generations, written: FeatureGroupId, time_us: i64) -> bool {
-    let fill = match generations.current.id == written {
-        true => generations.staged.as_ref().and_then(|staged| staged.fill),
-        false => generations.switches.iter().rfind(|switch| switch.from == written).map(|switch| switch.fill),
-    };
-    fill.is_some_and(|fill| fill.cause == Cause::Replace && fill.started_us > time_us)
+    let left = generations.switches.iter().rposition(|switch| switch.from == written);
+    let later = left.filter(|_| generations.current.id != written).map_or(&[][..], |at| &generations.switches[at..]);
+    let mut fills =
+        later.iter().map(|switch| switch.fill).chain(generations.staged.as_ref().and_then(|staged| staged.fill));
+    fills.any(|fill| fill.cause == Cause::Replace && fill.started_us > time_us)
 }
 
 fn concurrent_load(group: &FeatureGroup, Load { input, principal, .. }: &Load) -> LoadFailure {
     let why = format!(
         "nothing was replaced: {principal} was loading {input} at the same time, and its rows would be lost. To replace \
-         them too, run this again when that load has ended"
+         them too, pause other loads and run this again"
     );
     refused(group, why)
 }

@@ -172,11 +172,14 @@ async fn write_all<T: Transport>(
             table.begin(job.target()).await?;
         }
         *has_begun = true;
+        let earlier_sessions_us = *job.first_session_us.get_mut();
         let mut report = match job.needs_rows() {
             true => input.write_for(job, repeat, &mut earlier, progress.clone()).await?,
             false => input.report_as_written_before(),
         };
         if options.rewrite && job.once().is_none() && report.was_loaded_before() {
+            // The new session has all rows, so a replacement since the old one removes none.
+            *job.first_session_us.get_mut() = earlier_sessions_us;
             report = input.write_for(job, Repeat::Always, &mut earlier, quiet.clone()).await?;
         }
         if let Some(table) = table {
