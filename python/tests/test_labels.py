@@ -4,7 +4,9 @@ import bz2
 import gzip
 from datetime import UTC, datetime
 from pathlib import Path
+from uuid import UUID
 
+import duckdb
 import numpy as np
 import pandas as pd
 import polars as pl
@@ -233,6 +235,14 @@ def test_strings_and_numbers_in_parquet_are_parsed_as_in_a_load():
         read(path, map={"user": "id"})
     first = read(path, view, map={"user": "id"}, decimal="comma", unit={"t": "s"}).to_pylist()[0]
     assert first == {"id": 1, "t": datetime.fromtimestamp(5, UTC), "Basket": 1234, "plain": "1"}
+
+
+def test_a_uuid_in_parquet_is_a_string_key(here):
+    key = UUID(int=2**127 + 1)
+    duckdb.sql(f"SELECT UUID '{key}' AS id, TIMESTAMP '2024-03-10' AS t, '[1]'::JSON AS doc").write_parquet("l.parquet")
+    labels = open_labels("l.parquet", view_with("String"), "t", here)
+    assert keys_of(labels) == [str(key)]
+    assert labels.to_pandas()["doc"].tolist() == ["[1]"]
 
 
 def test_an_export_has_the_types_of_to_pandas(here, monkeypatch):

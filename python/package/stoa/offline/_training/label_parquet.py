@@ -26,7 +26,8 @@ def open_parquet(
     """A file, files, or a directory that may have Hive partitions."""
     # Spark's timestamps would overflow as nanoseconds.
     options = pyarrow.dataset.ParquetReadOptions(coerce_int96_timestamp_unit="us")
-    parquet = pyarrow.dataset.ParquetFileFormat(options, pre_buffer=False)
+    # Without extension types, UUIDs would be plain bytes.
+    parquet = pyarrow.dataset.ParquetFileFormat(options, pre_buffer=False, arrow_extensions_enabled=True)
     if not (isinstance(source, str) and os.path.isdir(source)):
         return pyarrow.dataset.dataset(source, format=parquet)
     found = pyarrow.dataset.dataset(source, format=parquet, partitioning="hive")
