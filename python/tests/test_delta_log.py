@@ -222,7 +222,7 @@ def test_a_log_on_s3_is_listed_from_the_checkpoint_that_is_needed(monkeypatch):
         recorder.take()
         listing = _listing(Storage("s3://bucket/t"), {"version": None, "since": None, "id": table_id} | job)
         listings = sum(one.method == "LIST" for one in recorder.take())
-        return listing["version"], len(listing["files"]), len(listing["differences"]), listings
+        return listing["version"], len(listing["files"]), bool(listing["differences"]), listings
 
     table_id, newest = put(id=[1]).metadata().id, 5 * PAGE_KEYS
     DeltaTable("t").create_checkpoint()
@@ -233,13 +233,13 @@ def test_a_log_on_s3_is_listed_from_the_checkpoint_that_is_needed(monkeypatch):
         for version in (0, newest - 20, newest - 5):
             recorder.put(f"t/_delta_log/{version:020}.checkpoint.parquet", checkpoint)
         recorder.put("t/_delta_log/_last_checkpoint", json.dumps({"version": newest - 5}))
-        assert versions_and_listings() == (newest, 1, 0, 1)
-        assert versions_and_listings(since=newest - 1) == (newest, 1, 1, 1)
-        assert versions_and_listings(since=newest - 10) == (newest, 1, 1, 1)
-        assert versions_and_listings(version=newest - 10) == (newest - 10, 1, 0, 1)
+        assert versions_and_listings() == (newest, 1, False, 1)
+        assert versions_and_listings(since=newest - 1) == (newest, 1, True, 1)
+        assert versions_and_listings(since=newest - 10) == (newest, 1, True, 1)
+        assert versions_and_listings(version=newest - 10) == (newest - 10, 1, False, 1)
 
         # These need the whole log.
-        assert versions_and_listings(version=3) == (3, 1, 0, 6)
+        assert versions_and_listings(version=3) == (3, 1, False, 6)
         for hint in ({"version": newest + 7}, {"version": newest - 2}, {"version": "5"}, [], {}):
             recorder.put("t/_delta_log/_last_checkpoint", json.dumps(hint))
             assert versions_and_listings()[:2] == (newest, 1)

@@ -200,8 +200,11 @@ def test_a_purge_ends_in_time_although_a_rewrite_hangs(here, request):
     client = start(here / "cluster")
     request.addfinalizer(client.stop)
     client.apply(stoa.Project("p"))
-    write(define(client, "slow", Entity("slow", keys={"slow": "String"}), history=True), ago(days=1), VALUE, slow=[KEY])
+    entity = Entity("slow", keys={"slow": "String"})
+    write(define(client, "slow", entity, history=True), ago(days=1), VALUE, slow=[KEY])
     archive(client, here / "history")
+    # Otherwise the nodes would wait for an archiver.
+    define(client, "slow", entity, history=False)
     id = http(client, entity="slow", keys={"slow": KEY})[1]["id"]
     eventually(lambda: not waits(client, id, "online"))
     # Opening a named pipe blocks until it has a writer.

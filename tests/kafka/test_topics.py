@@ -147,7 +147,7 @@ def test_offsets_lost_to_retention_stop_the_source_until_it_is_rewound(pipeline)
 @pytest.mark.parametrize("start", ["latest", "2020-01-01T00:00:00Z"])
 def test_a_source_of_aggregates_continues_after_retention_without_records_from_before_its_start(pipeline, start):
     def send(partition, *products, **more):
-        pipeline.send(*(Record(price(product), partition=partition, **more) for product in products))
+        pipeline.send(*(price(product, partition=partition, **more) for product in products))
 
     count = {"name": "events", "function": "count", "window": "lifetime"}
     pipeline.create(2, group={"aggregates": [count]}, start=start)

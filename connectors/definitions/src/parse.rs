@@ -376,11 +376,13 @@ features:
             ("Float64", ".nan", Some("NaN")),
             ("Float32", ".inf", Some("inf")),
             ("Float64", "-.Inf", Some("-inf")),
-            ("Array<Float64>", "[.NAN, &top +.inf, *top]", Some("[NaN, inf, inf]")),
+            ("Float64", "&top +.inf", Some("inf")),
+            // The default of an array is JSON, which has no such numbers.
+            ("Array<Float64>", "[.NAN]", None),
             ("Int64", ".inf", None),
             ("Json", ".nan", None),
             ("Float64", "1e999", None),
-            ("Array<Float64>", "[1, &low -.5e999]", None),
+            ("Float64", "&low -.5e999", None),
             ("String", "12e34567", None),
         ] {
             assert_eq!(default(ty, literal).as_deref(), expected, "{ty} {literal}");
