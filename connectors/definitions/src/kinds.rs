@@ -357,11 +357,11 @@ fn default_bytes(ty: FeatureType, storage: Option<Storage>, node: &Node) -> Resu
         // `parse_value` would read an empty string as null.
         (FeatureType::String, Content::Text(text)) => Value::String(text.clone()),
         (FeatureType::Binary, Content::Text(text)) if text.is_empty() => Value::Binary(Vec::new()),
-        (FeatureType::Json, Content::Text(text)) if serde_json::from_str::<serde::de::IgnoredAny>(text).is_err() => {
-            return Err(format!("the string {text:?} is not valid JSON"));
-        }
         _ => {
             let text = as_text(node).ok_or_else(|| format!("found {}", node.describe()))?;
+            if ty == FeatureType::Json && serde_json::from_str::<serde::de::IgnoredAny>(&text).is_err() {
+                return Err(format!("{} is not valid JSON", node.describe()));
+            }
             parse_value(ty, &text)?
         }
     };
