@@ -8,7 +8,7 @@ mod hanging_disk;
 mod leader_killed;
 mod paused_leader;
 mod power_off;
-pub(crate) mod reporting;
+pub mod reporting;
 mod torn_tails;
 mod two_of_three_killed;
 mod wrong_clocks;

@@ -149,7 +149,11 @@ impl ChangeStreams {
                     *found = PartitionChanges::Found(LogRange { through: after, batches: Vec::new() })
                 }
                 Some(segment) => {
-                    let Some(mut range) = self.spool.read(segment).await? else { continue };
+                    let Some(mut range) = self.spool.read(segment).await? else {
+                        // The file is gone now, so a retry learns where the next one starts.
+                        *found = PartitionChanges::Unavailable;
+                        continue;
+                    };
                     range.batches.retain(|batch| batch.index > after);
                     if range.batches.iter().any(|batch| batch.rows.schema_version() > group.schema_version) {
                         *found = PartitionChanges::Unavailable;
