@@ -309,6 +309,9 @@ def test_a_series_is_logged_only_on_the_rows_of_its_index(lab):
                 lab.log("r", predictions, answer)
         with pytest.raises(stoa.InvalidInput, match="not index labels"):
             lab.log("r", {"out_share": scores}, answer, shown=scores.nlargest(1).index)
+    filtered = lab.logged.get(dict(frame.set_axis([4, 8, 6]).items()), timeout=60)
+    assert list(filtered.to_pandas().index) == [0, 1, 2]
+    lab.log("r", {"out_share": pd.Series([0.1, 0.3, 0.2], filtered.to_pandas().index)}, filtered)
     ranked = pd.Series([0.1, 0.3, 0.2], lab.answer.to_pandas().index).sort_values()
     with pytest.raises(stoa.InvalidInput, match="sort_index"):
         lab.log("r", {"out_share": ranked})

@@ -89,10 +89,20 @@ def test_python_objects_of_different_shapes_share_a_column(pair: Pair, value: An
     assert stored(pair, {"id": range(3), "j": [value, 7, "{ }"]}, 3) == [expected, "7", "{ }"]
 
 
+def test_an_index_label_does_not_make_a_column_a_frame(pair: Pair) -> None:
+    frame = pd.DataFrame({"id": [0, 1], "j": ["[1]", "[2]"]}, index=["columns", "rows"])
+    assert stored(pair, frame, 2) == ["[1]", "[2]"]
+
+
 def test_what_cannot_be_json_is_named_with_its_row(pair: Pair) -> None:
     cycle: list[Any] = []
     cycle.append(cycle)
-    for value, why in [([{1}], "a set cannot"), ({(1, 2): 3}, "cannot be a JSON key"), (cycle, "contains itself")]:
+    for value, why in [
+        ([{1}], "a set cannot"),
+        ({"a": pd.Series({"b": 1})}, "a Series cannot"),
+        ({(1, 2): 3}, "cannot be a JSON key"),
+        (cycle, "contains itself"),
+    ]:
         with pytest.raises(stoa.InvalidInput, match=f"column j: row 1: .*{why}"):
             pair[0].write({"id": [0, 1], "j": [{}, value]})
     maps = pa.array([[(0.5, 1)], [(float("nan"), 1)]], pa.map_(pa.float64(), pa.int64()))

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from . import _native
+from ._columns import index_of
 from ._imports import importing, prepare_conversions
 from ._terminal import escape_text
 from .errors import InvalidInput
@@ -46,10 +47,12 @@ class Answer:
     With `details=True`, each column NAME of a table is followed by NAME.status, NAME.event_time and NAME.age.
     """
 
-    __slots__ = ("_found", "_index", "_name", "_table")
+    __slots__ = ("_found", "_index", "_key_index", "_name", "_table")
 
-    def __init__(self, name: str, found: _native.Answer, index: Any) -> None:
-        self._name, self._found, self._index = name, found, index
+    def __init__(self, name: str, found: _native.Answer, keys: Any, key_index: Any) -> None:
+        self._name, self._found, self._key_index = name, found, key_index
+        # The Series in a dict have an index, but the dict has none for the result to keep.
+        self._index = None if key_index is None else index_of(keys)
         self._table: pa.Table | None = None
 
     @property

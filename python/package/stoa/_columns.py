@@ -94,7 +94,10 @@ def is_single(given: Any) -> bool:
     """Whether it is one value instead of a column."""
     if type(given) is list:
         return False
-    if isinstance(given, (str, bytes, bytearray, memoryview, Mapping, set, frozenset)) or hasattr(given, "columns"):
+    if isinstance(given, (str, bytes, bytearray, memoryview, Mapping, set, frozenset)):
+        return True
+    # The labels of a Series are its attributes too.
+    if hasattr(type(given), "columns"):
         return True
     return not hasattr(given, "__len__") or getattr(given, "ndim", 1) == 0 or is_a(given, "pyarrow", "Scalar")
 

@@ -4,14 +4,14 @@ import base64
 import json
 import math
 import uuid
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any
 
 import numpy as np
 
-from ._values import to_python
+from ._values import is_a, to_python
 from ._variants import CONVERT_VARIANT, is_variant
 
 # Strict, so that anything beyond plain dicts, lists, strings and finite numbers raises.
@@ -41,7 +41,7 @@ def to_json(value: Any) -> str:
 def _encode(value: Any) -> str:
     if isinstance(value, np.generic):
         value = _of_numpy(value)
-    elif not isinstance(value, np.ndarray) or value is np.ma.masked:
+    elif _needs_conversion(value):
         value = to_python(value)
     if value is None:
         return "null"
@@ -62,6 +62,13 @@ def _encode(value: Any) -> str:
     if isinstance(value, Decimal):
         return f"{value:f}" if value.is_finite() else "null"
     return f'"{_text(value)}"'
+
+
+def _needs_conversion(value: Any) -> bool:
+    """Most iterables are left to be refused: as a list, a Series would lose its labels, and a model become pairs."""
+    if value is np.ma.masked or isinstance(value, tuple | bytearray | memoryview) or not isinstance(value, Iterable):
+        return True
+    return is_a(value, "pyarrow", "Scalar") or is_a(value, "pyarrow", "Array")
 
 
 def _of_numpy(value: Any) -> Any:

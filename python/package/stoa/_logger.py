@@ -8,7 +8,7 @@ import os
 import threading
 import time
 import weakref
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -276,18 +276,23 @@ class _Sender:
             )
 
 
-def _check_pairing(answer: Answer, predictions: Iterable[Any], shown: Any) -> None:
+def _check_pairing(answer: Answer, predictions: Collection[Any], shown: Any) -> None:
     """Refuses arguments that would put a prediction on the wrong row."""
-    if (index := common_index(predictions, answer._index)) is None:
+    own, keys = common_index(predictions), answer._key_index
+    # Predictions that were computed from `to_pandas()` have its index, which may be the row numbers.
+    is_numbered = answer._index is None and own is not None and _are_row_numbers(own)
+    if is_numbered and (keys is None or not _are_row_numbers(keys)):
+        if not own.is_monotonic_increasing:
+            raise InvalidInput("the index of the predictions is not in row order; use sort_index(), or pass an array")
         return
-    numbers = np.arange(len(index))
-    if np.array_equal(index, numbers):
-        return
-    if is_a(shown, "pandas", "Index"):
+    index = common_index(predictions, keys)
+    if index is not None and is_a(shown, "pandas", "Index") and not np.array_equal(index, np.arange(len(index))):
         raise InvalidInput("shown takes row numbers, not index labels; pass keys.index.get_indexer(labels)")
-    # Without an index of its own, the answer has the row numbers as its index.
-    if answer._index is None and index.dtype.kind in "iu" and np.array_equal(np.sort(index), numbers):
-        raise InvalidInput("the index of the predictions is not in row order; use sort_index(), or pass an array")
+
+
+def _are_row_numbers(index: Any) -> bool:
+    """Whether the labels are the numbers of the rows, in any order."""
+    return index.dtype.kind in "iu" and np.array_equal(np.sort(index), np.arange(len(index)))
 
 
 def _log(native: _native.Logger, entry: _Entry) -> bool:

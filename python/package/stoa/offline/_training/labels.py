@@ -359,7 +359,7 @@ def _storable(name: str, values: Any, columns: LabelColumns) -> Any:
         return column
     if isinstance(values, np.ndarray) and values.ndim > 1:
         values = list(values) if type(values) is np.ndarray else to_python(values)
-    elif not isinstance(values, pd.Series):
+    elif not isinstance(values, pd.Series) or isinstance(values.dtype, pd.SparseDtype):
         values = to_python(values)
     cells = values.dropna() if isinstance(values, pd.Series) else values
     if key_kind := dict(columns.values()).get(name):
