@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from . import _native
-from ._columns import index_of
 from ._imports import importing, prepare_conversions
 from ._terminal import escape_text
 from .errors import InvalidInput
@@ -49,10 +48,9 @@ class Answer:
 
     __slots__ = ("_found", "_index", "_key_index", "_name", "_table")
 
-    def __init__(self, name: str, found: _native.Answer, keys: Any, key_index: Any) -> None:
-        self._name, self._found, self._key_index = name, found, key_index
-        # The Series in a dict have an index, but the dict has none for the result to keep.
-        self._index = None if key_index is None else index_of(keys)
+    def __init__(self, name: str, found: _native.Answer, index: Any, key_index: Any = None) -> None:
+        # Only a frame or Series of keys gives the result its `index`. The Series in a dict give just `key_index`.
+        self._name, self._found, self._index, self._key_index = name, found, index, key_index
         self._table: pa.Table | None = None
 
     @property

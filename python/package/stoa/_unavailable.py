@@ -20,8 +20,10 @@ class UnavailableAnswer(Answer):
 
     __slots__ = ("_types",)
 
-    def __init__(self, name: str, features: Mapping[str, str], rows: int, cause: str, keys: Any, index: Any) -> None:
-        super().__init__(name, cast(_native.Answer, _NoValues(features, rows, cause)), keys, index)
+    def __init__(
+        self, name: str, features: Mapping[str, str], rows: int, cause: str, index: Any, key_index: Any
+    ) -> None:
+        super().__init__(name, cast(_native.Answer, _NoValues(features, rows, cause)), index, key_index)
         self._types = features
 
     def to_arrow(self, *, details: bool = False) -> pa.Table:

@@ -12,6 +12,7 @@ from weakref import WeakValueDictionary
 
 from . import _greenlets, _native
 from ._answer import Answer
+from ._columns import index_of
 from ._file_options import FileOptions, labels_with
 from ._imports import importing
 from ._inputs import request_inputs
@@ -96,7 +97,7 @@ class View(Handle[_native.View]):
             found = native.get(lists, timeout, freshness, request)
         else:
             found = _greenlets.read(hub, native, lists, timeout, freshness, request)
-        return Answer(self.name, found if partial else self._require_complete(found), keys, index)
+        return Answer(self.name, found if partial else self._require_complete(found), index_of(keys), index)
 
     async def get_async(
         self,
@@ -124,7 +125,7 @@ class View(Handle[_native.View]):
         request = None if inputs is None and now is None else self._request(inputs, index, now)
         number = native.begin(lists, timeout, self._link.freshness(max_age), reads.completions, request)
         found = await reads.wait(number)
-        return Answer(self.name, found if partial else self._require_complete(found), keys, index)
+        return Answer(self.name, found if partial else self._require_complete(found), index_of(keys), index)
 
     def logger(self, *, max_bytes: int = 32 << 20, timeout: float = 30.0) -> Logger:
         """Returns a logger for this view's answers. The view needs `logging`. This connects, so reuse the result.
@@ -276,7 +277,7 @@ class View(Handle[_native.View]):
 
     def _unavailable(self, keys: Any, cause: str, partial: bool) -> Answer:
         lists, index = indexed_keys(keys, self.keys)
-        answer = UnavailableAnswer(self.name, self.features, len(lists[0]), cause, keys, index)
+        answer = UnavailableAnswer(self.name, self.features, len(lists[0]), cause, index_of(keys), index)
         if not partial:
             self._require_complete(answer._found)
         return answer
