@@ -233,9 +233,15 @@ def test_unread_responses_block_only_their_own_project(teams: Teams) -> None:
         request = teams.sent("POST", f"{TEXTS}/read", teams.lab, body, len(body), "Stoa-Deadline-Ms: 30000\r\n")
         return status_of(held.enter_context(request))
 
-    with ExitStack() as held:
-        assert next((status for _ in range(8) if (status := large(held)) != 200), 200) == 503
-        teams.assert_shop_is_served()
+    def fills_the_share() -> bool:
+        with ExitStack() as held:
+            status = next((status for _ in range(8) if (status := large(held)) != 200), 200)
+            assert status in (200, 503)
+            teams.assert_shop_is_served()
+            return status == 503
+
+    # A node drops a response that is unread for 10 s, which on a busy machine can be before the others are ready.
+    until("eight unread responses to exceed the share", fills_the_share)
     with ExitStack() as held:
         until("the share to be free again", lambda: large(held) == 200)
 
