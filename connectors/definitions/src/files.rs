@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::{Extended, ExtensionMap};
@@ -36,7 +36,7 @@ impl Input {
 }
 
 /// Loads the given files, and all .yaml and .yml files under the given directories, skipping names that start with a
-/// dot. Returns the definitions in dependency order.
+/// dot. A Python file in a directory must be given too. Returns the definitions in dependency order.
 ///
 /// # Errors
 /// If any file is unreadable or invalid. The message lists the errors of all YAML files.
@@ -54,22 +54,28 @@ pub fn load_files_extended(paths: &[PathBuf]) -> anyhow::Result<Extended<Vec<Def
 /// Like [`load_files_extended`], for paths and texts. `python` returns the interpreter that runs .py files.
 pub fn load_inputs(inputs: Vec<Input>, python: &dyn Fn() -> Command) -> anyhow::Result<Extended<Vec<Definition>>> {
     let mut files = Vec::new();
+    let mut unnamed_scripts = Vec::new();
     for input in inputs {
         let Input::Path(path) = input else {
             files.push(input);
             continue;
         };
-        let before = files.len();
-        find(&path, true, &mut files)?;
-        if files.len() == before {
-            bail!("{} has no .yaml file", path.display());
+        if !path.is_dir() {
+            // A named file is loaded whatever its extension is.
+            files.push(Input::Path(path));
+            continue;
         }
+        let (scripts, yaml): (Vec<_>, Vec<_>) = definition_files(&path)?.into_iter().partition(|file| is_python(file));
+        ensure!(!scripts.is_empty() || !yaml.is_empty(), "{} has no .yaml file", path.display());
+        files.extend(yaml.into_iter().map(Input::Path));
+        unnamed_scripts.extend(scripts);
     }
+    check_scripts_are_named(unnamed_scripts, &files)?;
     let (mut definitions, mut extensions, mut problems) = (Vec::new(), ExtensionMap::new(), Vec::new());
     let mut given: BTreeMap<DefinitionId, usize> = BTreeMap::new();
     for (at, file) in files.iter().enumerate() {
         let found = match file {
-            Input::Path(path) if path.extension().is_some_and(|end| end == "py") => {
+            Input::Path(path) if is_python(path) => {
                 parse_extended(&format!("{} as YAML", path.display()), &run_python(python(), path)?)
             }
             Input::Path(path) => load_extended(path),
@@ -138,21 +144,44 @@ fn rank(definition: &Definition) -> u8 {
     }
 }
 
-fn find(path: &Path, is_named: bool, files: &mut Vec<Input>) -> anyhow::Result<()> {
-    if !path.is_dir() {
-        let is_yaml = path.extension().is_some_and(|end| end == "yaml" || end == "yml");
-        // An explicitly named file is loaded whatever its extension is.
-        if is_named || is_yaml {
-            files.push(Input::Path(path.to_owned()));
-        }
-        return Ok(());
-    }
-    let reading = || format!("reading {}", path.display());
-    let entries: Result<Vec<_>, _> = std::fs::read_dir(path).with_context(reading)?.collect();
+fn is_python(path: &Path) -> bool {
+    path.extension().is_some_and(|end| end == "py")
+}
+
+/// The YAML and Python files under a directory. A Python module whose name starts with an underscore is not among them.
+fn definition_files(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let reading = || format!("reading {}", directory.display());
+    let entries: Result<Vec<_>, _> = std::fs::read_dir(directory).with_context(reading)?.collect();
     let mut entries: Vec<PathBuf> = entries.with_context(reading)?.into_iter().map(|entry| entry.path()).collect();
     entries.sort();
-    let is_hidden = |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.'));
-    entries.into_iter().filter(|path| !is_hidden(path)).try_for_each(|path| find(&path, false, files))
+    let mut files = Vec::new();
+    for path in entries {
+        let starts_with = |sign| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(sign));
+        let is_yaml = path.extension().is_some_and(|end| end == "yaml" || end == "yml");
+        if starts_with('.') {
+            continue;
+        } else if path.is_dir() {
+            files.extend(definition_files(&path)?);
+        } else if is_yaml || (is_python(&path) && !starts_with('_')) {
+            files.push(path);
+        }
+    }
+    Ok(files)
+}
+
+/// Fails unless each Python file that was found in a directory is also among the inputs. Skipping it would leave out
+/// its definitions, which `--delete` then deletes.
+fn check_scripts_are_named(mut scripts: Vec<PathBuf>, inputs: &[Input]) -> anyhow::Result<()> {
+    let named = inputs.iter().filter_map(|input| if let Input::Path(path) = input { Some(path) } else { None });
+    let named = Vec::from_iter(named.filter(|path| is_python(path)).filter_map(|path| path.canonicalize().ok()));
+    scripts.retain(|script| !script.canonicalize().is_ok_and(|script| named.contains(&script)));
+    ensure!(
+        scripts.is_empty(),
+        "a Python file in a directory is run only if it is named too: {}. Add it to the arguments, or start its name \
+         with an underscore if it has no definitions",
+        Vec::from_iter(scripts.iter().map(|script| script.display().to_string())).join(", ")
+    );
+    Ok(())
 }
 
 #[cfg(test)]
@@ -183,5 +212,25 @@ mod tests {
             "{problems}"
         );
         assert!(load_files(&[dir.path().join("e")]).is_err());
+    }
+
+    #[test]
+    fn a_python_file_in_a_directory_must_be_named_or_marked_as_a_module() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("shop.yaml"), "kind: project\nname: shop\n").unwrap();
+        std::fs::write(dir.path().join("taste.py"), "").unwrap();
+        let python = || {
+            let mut shell = Command::new("sh");
+            shell.args(["-c", "echo '{kind: project, name: taste}'", "--"]);
+            shell
+        };
+        let load = |names: &[&str]| {
+            let inputs = names.iter().map(|name| Input::Path(dir.path().join(name)));
+            load_inputs(inputs.collect(), &python).map(|loaded| loaded.base.len()).map_err(|error| error.to_string())
+        };
+        assert!(load(&["."]).unwrap_err().contains("taste.py. Add it"));
+        assert_eq!(load(&[".", "taste.py"]), Ok(2));
+        std::fs::rename(dir.path().join("taste.py"), dir.path().join("_taste.py")).unwrap();
+        assert_eq!(load(&["."]), Ok(1));
     }
 }
