@@ -9,6 +9,12 @@ on:
   push:
     branches: [main]
     paths: [definitions/**]
+  # A merge that deletes data or breaks readers fails. Start the workflow by hand with the kinds that its plan names.
+  workflow_dispatch:
+    inputs:
+      accept:
+        description: Consequences to accept, such as delete-rows,break-readers
+        required: true
 
 # One concurrency group per ref, so pull requests neither block each other nor cancel a pending apply.
 concurrency: definitions-${{ github.ref }}
@@ -40,8 +46,10 @@ jobs:
       - name: Plan
         run: stoa plan definitions --delete | tee -a "$GITHUB_STEP_SUMMARY"
       - name: Apply
-        if: github.event_name == 'push'
-        run: stoa apply definitions --delete
+        if: github.event_name != 'pull_request' && github.ref == 'refs/heads/main'
+        run: stoa apply definitions --delete ${ACCEPT:+--accept "$ACCEPT"}
+        env:
+          ACCEPT: ${{ inputs.accept }}
       - name: Remove certificates
         if: always()
         run: rm -rf certs

@@ -16,6 +16,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 import stoa
+from stoa._consequences import KINDS
 from stoa._program import PROGRAM
 from stoa.offline._tables.storage import Storage
 from stoa.offline._tables.table import Table
@@ -64,7 +65,7 @@ def load(client: stoa.LocalClient, file: Path, history: bool) -> tuple[float, fl
     if history:
         table = Table(Storage(client.group(group).history.location))
         assert (table.state.order, table.state.gaps) == (pq.read_metadata(file).num_rows, ())
-    client.drop("group", group.full_name)
+    client.drop("group", group.full_name, accept=KINDS)
     return loaded - start, end - loaded, used - cpu, peak
 
 

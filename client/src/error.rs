@@ -245,6 +245,26 @@ pub enum RowsError {
     },
 }
 
+/// Why an answer gives no [matrix](crate::ViewAnswer::matrix).
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum MatrixError {
+    /// Some values are `Unavailable`, and a matrix could not tell them from missing ones.
+    #[error("some values are unavailable: {cause}; `ReadOptions::partial` allows partial results")]
+    Incomplete {
+        /// The [failure](crate::ViewAnswer::failure), or else the deadline.
+        cause: String,
+    },
+    /// A column has a type that the matrix cannot hold.
+    #[error("feature {feature} has the type {ty}, which does not fit this matrix; leave it out")]
+    Type {
+        /// Its name in the view.
+        feature: String,
+        /// Its type.
+        ty: stoa_protocol::FeatureType,
+    },
+}
+
 /// Why a read failed as a whole. Single values that could not be read do not fail a read; they are `Unavailable`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
@@ -462,6 +482,9 @@ pub enum AdminError {
         /// The node's error.
         error: Box<CallError>,
     },
+    /// The change has consequences that were not accepted with `Client::accepting`. Nothing was changed.
+    #[error(transparent)]
+    Unaccepted(#[from] stoa_protocol::consequence::Unaccepted),
     /// No node completed the call in time. It is safe to apply definitions again, because existing ones are left alone.
     #[error("{what} did not complete after {waited:?} and {attempts} attempts; last error: {last}")]
     NotDone {
@@ -482,7 +505,7 @@ impl AdminError {
         match self {
             Self::NotDone { .. } => ErrorClass::Retry,
             Self::Rejected { error, .. } => error.class(),
-            Self::Name(_) | Self::Deadline { .. } | Self::NoNode { .. } => ErrorClass::Reject,
+            Self::Name(_) | Self::Deadline { .. } | Self::NoNode { .. } | Self::Unaccepted(_) => ErrorClass::Reject,
         }
     }
 }

@@ -57,6 +57,7 @@ mod write;
 
 #[cfg(feature = "admin")]
 pub use admin::{
+    assessment::Assessment,
     certificates::identify_certificate,
     definitions::CONFIRM_LIMIT,
     drops,
@@ -80,7 +81,7 @@ pub use cluster::{budget, client, latency, leaders, peers, retry, routes};
 #[doc(hidden)]
 pub use compat::Facts;
 pub use compat::{multi_get, split};
-pub use error::{AdminError, CallError, ConnectError, ReadError, RowsError, WriteError};
+pub use error::{AdminError, CallError, ConnectError, MatrixError, ReadError, RowsError, WriteError};
 pub use log::LogCounts;
 pub use log::entry::LogEntry;
 pub use log::logger::{LogError, LogOptions, Logger};
@@ -98,6 +99,7 @@ pub use stoa_env::trace::{Span, Trace};
 pub use stoa_env::{Credentials, CredentialsError};
 pub use stoa_protocol::aggregate::Origin;
 pub use stoa_protocol::change_position::ChangePosition;
+pub use stoa_protocol::consequence::{Accepted, Consequence, ConsequenceKind, Unaccepted};
 pub use stoa_protocol::read::{ConfirmBy, OnStale, ReadLevel};
 pub use stoa_protocol::scan::{ScanCursor, ScanPage};
 #[cfg(feature = "stream")]
@@ -114,7 +116,7 @@ pub use stream::{
 };
 pub use write::buffered_writer::{BufferStatus, BufferedWriter};
 pub use write::group_writer::{BatchResult, GroupWriter, WriteRow, WriterOptions};
-pub use write::kept_rows::KeptRows;
+pub use write::kept_rows::{KeptRows, StoredRows};
 pub use write::row_writer::{BufferError, BufferOptions, FailedRows, RowWriter};
 pub use write::stream_writer::{StreamEvent, StreamWriter};
 pub use write::writer::{Group, OnLostAnswer, WriteOptions};

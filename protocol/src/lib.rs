@@ -42,10 +42,13 @@ pub use compat::modules::{
 #[doc(hidden)]
 pub use compat::modules::{facts, fate, pulse};
 pub use compat::requirements;
-pub use control::catalog::{access, data_health, default_quota, drops, listing, review, search, statistics, trends};
+pub use control::catalog::{
+    access, data_health, default_quota, drops, hazard, listing, review, search, statistics, trends,
+};
 pub use control::cluster::{
     health, heartbeat, hydration, initialization, machine, placement, recovery, settings, traffic,
 };
+pub use control::consequence;
 pub use control::ingest::{loads, source_counts, source_status, streams, table_state};
 pub use control::lifecycle::{
     backup, erasure, erasure_status, erasure_work, external_record, generation, purge, rebuild, restore_step,

@@ -139,7 +139,7 @@ def main(client: stoa.LocalClient, households: int, java: str | None) -> None:
     client.view(first)
     with retrained.view.logger() as logger:
         serve(retrained, logger, shoppers[0], candidates)
-    client.drop("view", first.full_name)
+    client.drop("view", first.full_name, accept=["break-readers", "delete-training-sets"])
     kept = client.log(first.full_name).read().to_pandas()
     print(f"Retired {first.full_name}; its log keeps {len(kept):,} rows from {', '.join(sorted(set(kept.log_model)))}")
 

@@ -7,18 +7,18 @@ use std::process::Command;
 use std::time::Duration;
 
 use pyo3::prelude::*;
-use stoa_client::Droppable;
+use serde_json::json;
+use stoa_client::{ConsequenceKind, Droppable};
 use stoa_definitions::{
-    Applied, Delete, Dependents, Input, REVIEW_DEADLINE, confirm_clusters, confirm_nodes, load_inputs, review_drop,
+    Applied, ConsequenceJson, Delete, Input, REVIEW_DEADLINE, confirm_clusters, confirm_nodes, load_inputs,
 };
-use stoa_protocol::ErrorCode;
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::encoders::PERSONAL;
 use stoa_protocol::extension::Extended;
 
 use crate::connection::Connection;
-use crate::error::{exception, invalid, of_admin, of_chain, of_read};
+use crate::error::{accepted, invalid, of_admin, of_chain, of_read};
 use crate::fit_source::fit_source;
 
 /// Long enough to outlast an election.
@@ -48,7 +48,18 @@ enum Source {
     Path(PathBuf),
 }
 
-/// The fields of `Applied`, with the losses as JSON.
+#[derive(FromPyObject)]
+#[pyo3(crate = "crate::fork_safe::derive", from_item_all)]
+struct DropRequest {
+    kind: String,
+    name: String,
+    to: Option<String>,
+    if_unused: bool,
+    dry_run: bool,
+    accept: Vec<String>,
+}
+
+/// The fields of `Applied`, with the losses and consequences as JSON.
 type Summary = (usize, usize, usize, u64, Vec<String>, String);
 
 #[pymethods]
@@ -62,15 +73,17 @@ impl Catalog {
     fn plan(&self, py: Python<'_>, request: Request) -> PyResult<(String, Vec<String>)> {
         let (Connection { client, engine }, (wanted, delete)) = (self.0.get(), request.load(py, self.0.get())?);
         let planned = engine.wait(py, Box::pin(stoa_definitions::plan(client, wanted, delete)))?.map_err(of_chain)?;
-        Ok((serde_json::json!(planned.changes.list()).to_string(), planned.warnings))
+        Ok((json!(planned.changes.list()).to_string(), planned.warnings))
     }
 
-    fn apply(&self, py: Python<'_>, request: Request) -> PyResult<(Summary, Vec<String>)> {
+    fn apply(&self, py: Python<'_>, request: Request, accept: Vec<String>) -> PyResult<(Summary, Vec<String>)> {
         let (Connection { client, engine }, (wanted, delete)) = (self.0.get(), request.load(py, self.0.get())?);
-        let Applied { defined, unchanged, deleted, losses, version, mut warnings, .. } =
-            engine.wait(py, Box::pin(stoa_definitions::apply(client, wanted, delete)))?.map_err(of_chain)?;
+        let client = client.accepting(accepted(&accept)?);
+        let Applied { defined, unchanged, deleted, losses, consequences, version, mut warnings, .. } =
+            engine.wait(py, Box::pin(stoa_definitions::apply(&client, wanted, delete)))?.map_err(of_chain)?;
         let clusters = self.confirm(py, &mut warnings)?;
-        Ok(((defined, unchanged, deleted, version.0, clusters, serde_json::json!(losses).to_string()), warnings))
+        let effects = json!([losses, ConsequenceJson::all(&consequences)]).to_string();
+        Ok(((defined, unchanged, deleted, version.0, clusters, effects), warnings))
     }
 
     /// Returns what a fit needs to know about a view, as JSON.
@@ -91,16 +104,10 @@ impl Catalog {
         Ok(source.to_string())
     }
 
-    #[pyo3(signature = (kind, name, to = None, if_unused = false))]
-    fn drop(
-        &self,
-        py: Python<'_>,
-        kind: &str,
-        name: String,
-        to: Option<String>,
-        if_unused: bool,
-    ) -> PyResult<Vec<String>> {
-        let what = match (kind, to) {
+    /// Returns the consequences as JSON.
+    fn drop(&self, py: Python<'_>, request: DropRequest) -> PyResult<(String, Vec<String>)> {
+        let DropRequest { kind, name, to, if_unused, dry_run, accept } = request;
+        let what = match (kind.as_str(), to) {
             ("group", None) => Droppable::Group(name),
             ("view", None) => Droppable::View(name),
             ("source", None) => Droppable::Source(name),
@@ -113,16 +120,19 @@ impl Catalog {
         if if_unused && !matches!(what, Droppable::View(_) | Droppable::Group(_)) {
             return Err(invalid("if_unused= applies only to a view or feature group"));
         }
-        let mut warnings = engine.wait(py, Box::pin(review_drop(client, &what, REVIEW_DEADLINE)))?.warnings;
-        let dependents = engine.wait(py, Box::pin(Dependents::of_drop(client, &what, REVIEW_DEADLINE)))?;
-        if let Some(objection) = dependents.objection().filter(|_| if_unused) {
-            return Err(exception("Conflict", Some(ErrorCode::Conflict), objection));
+        let named = accepted(&accept)?;
+        let client = client.accepting(if if_unused { named.and(ConsequenceKind::DeleteRows) } else { named });
+        let assessment = engine.wait(py, Box::pin(client.assess_drop(&what, REVIEW_DEADLINE)))?.map_err(of_admin)?;
+        let mut warnings = assessment.review.warnings.clone();
+        warnings.extend(assessment.restart_warning().filter(|_| if_unused));
+        if dry_run {
+            assessment.failure.clone().map_or(Ok(()), Err).map_err(of_admin)?;
+        } else {
+            assessment.check().map_err(of_admin)?;
+            engine.wait(py, Box::pin(stoa_client::Client::drop(&client, &what, DROP_DEADLINE)))?.map_err(of_admin)?;
+            self.confirm(py, &mut warnings)?;
         }
-        warnings.extend_from_slice(dependents.warnings());
-        warnings.extend(dependents.restart_warning().filter(|_| if_unused));
-        engine.wait(py, Box::pin(stoa_client::Client::drop(client, &what, DROP_DEADLINE)))?.map_err(of_admin)?;
-        self.confirm(py, &mut warnings)?;
-        Ok(warnings)
+        Ok((json!(ConsequenceJson::all(assessment.consequences())).to_string(), warnings))
     }
 }
 

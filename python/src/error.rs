@@ -2,8 +2,10 @@
 
 use pyo3::prelude::*;
 use stoa_client::{AdminError, CallError, ChangesError, ConnectError, HistoryError, ReadError, ScanError, WriteError};
+use stoa_definitions::ConsequenceJson;
 use stoa_erasure::ErasureError;
 use stoa_load::LoadFailure;
+use stoa_protocol::consequence::{Accepted, ConsequenceKind, Unaccepted};
 use stoa_protocol::{ErrorClass, ErrorCode};
 
 pub fn invalid(message: impl ToString) -> PyErr {
@@ -36,6 +38,9 @@ pub fn of_write(error: WriteError) -> PyErr {
 }
 
 pub fn of_load(failure: LoadFailure) -> PyErr {
+    if let LoadFailure::Unaccepted(refusal) = &failure {
+        return of_refusal(refusal);
+    }
     let arguments = (failure.to_string(), matches!(failure, LoadFailure::File(_) | LoadFailure::BadRows(_)));
     Python::attach(|py| py.import("stoa.errors")?.call_method1("_from_load", arguments).map(PyErr::from_value))
         .unwrap_or_else(|error| error)
@@ -46,7 +51,24 @@ pub fn of_scan(error: ScanError) -> PyErr {
 }
 
 pub fn of_admin(error: AdminError) -> PyErr {
-    of_scan(error.into())
+    match error {
+        AdminError::Unaccepted(refusal) => of_refusal(&refusal),
+        other => of_scan(other.into()),
+    }
+}
+
+fn of_refusal(refusal: &Unaccepted) -> PyErr {
+    let arguments = (ConsequenceJson::of_refusal(refusal).to_string(),);
+    Python::attach(|py| {
+        let fields = py.import("json")?.call_method1("loads", arguments)?;
+        py.import("stoa.errors")?.call_method1("_from_refusal", (fields,)).map(PyErr::from_value)
+    })
+    .unwrap_or_else(|error| error)
+}
+
+/// The kinds in an `accept=` argument.
+pub fn accepted(names: &[String]) -> PyResult<Accepted> {
+    names.iter().map(|name| name.parse::<ConsequenceKind>().map_err(invalid)).collect()
 }
 
 pub fn of_changes(error: ChangesError) -> PyErr {
@@ -81,8 +103,12 @@ pub fn of_erasure(error: ErasureError) -> PyErr {
 /// Maps an error chain to an input error, unless one of its causes is a failed request.
 pub fn of_chain(error: anyhow::Error) -> PyErr {
     let message = format!("{error:#}");
-    match error.chain().find_map(|cause| cause.downcast_ref::<AdminError>()).cloned().map(ScanError::from) {
-        Some(cause) => of_class(cause.class(), cause.code(), message),
+    match error.chain().find_map(|cause| cause.downcast_ref::<AdminError>()).cloned() {
+        Some(AdminError::Unaccepted(refusal)) => of_refusal(&refusal),
+        Some(cause) => {
+            let cause = ScanError::from(cause);
+            of_class(cause.class(), cause.code(), message)
+        }
         None => invalid(message),
     }
 }

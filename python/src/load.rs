@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use stoa_client::Group;
+use stoa_client::{Accepted, Group};
 use stoa_env::{Clock, RealClock, RealTransport};
 use stoa_files::csv::Delimiter;
 use stoa_files::{DateOrder, DecimalSign, LoadOptions};
 use stoa_load::{
     BadRow, Frame, JobOptions, JobReport, LoadFailure, LoadReport, LoadRequest, MemoryEstimate, OnBad, OpenLoad,
-    PreviewInput, Progress, Replaced, TextOptions, UnknownColumns,
+    PreviewInput, Progress, Replaced, TextOptions, Tolerance, UnknownColumns,
 };
 use stoa_protocol::checks::CheckResults;
 
 use crate::checks::Checked;
 use crate::engine::Engine;
-use crate::error::invalid;
+use crate::error::{accepted, invalid, of_load};
 
 /// How often the caller's progress function is called and Ctrl-C is checked.
 const WATCH_EVERY: Duration = Duration::from_millis(20);
@@ -39,11 +39,13 @@ pub struct Options {
     pub dry_run: bool,
     #[pyo3(default)]
     pub replace: bool,
-    /// The rows are copies from another history, which checks do not apply to.
+    /// The rows are successive writes from another history or a buffered writer, which checks do not apply to.
     #[pyo3(default)]
     pub is_copy: bool,
     #[pyo3(default)]
     max_shrink: Option<f64>,
+    #[pyo3(default, from_py_with = accepted_kinds)]
+    accept: Accepted,
     #[pyo3(default)]
     force: bool,
     #[pyo3(default)]
@@ -157,9 +159,9 @@ pub fn write(
             return Err(LoadFailure::BadRows(Box::new(report)));
         }
         let mut job = JobReport::default();
-        if let Some(max_shrink) = options.job().replace {
+        if options.replace {
             let input = OpenLoad::of_frame(group, &frame, &request).await?;
-            job.replaced = Some(stoa_load::preview_replacement(vec![input], max_shrink).await?);
+            job.replaced = Some(stoa_load::preview_replacement(vec![input], options.job().tolerance).await?);
         }
         if let Ok(input) = OpenLoad::of_frame(group, &frame, &request).await {
             job.memory = MemoryEstimate::of_inputs(vec![input], job.replaced.is_some()).await;
@@ -178,6 +180,7 @@ pub fn write(
     let result = run().inspect_err(|_| observed.seen().is_cancelled = true)?;
     let (written, job) = match result {
         Ok(reports) => reports,
+        Err(failure @ LoadFailure::Unaccepted(_)) => return Err(of_load(failure)),
         Err(failure) => return Ok(observed.outcome(Err(failure), options)),
     };
     let rows_history_only = if job.has_history { written.rows_not_served() } else { 0 };
@@ -228,7 +231,9 @@ impl Options {
 
     pub fn job(&self) -> JobOptions {
         let mut options = JobOptions::default();
-        options.replace = self.replace.then(|| self.max_shrink.unwrap_or(stoa_load::MAX_SHRINK));
+        options.replace = self.replace;
+        options.tolerance =
+            Tolerance { max_shrink: self.max_shrink.unwrap_or(stoa_load::MAX_SHRINK), accepted: self.accept };
         options.force = self.force;
         options
     }
@@ -266,6 +271,10 @@ impl Options {
             at_us: self.at,
         })
     }
+}
+
+fn accepted_kinds(names: &Bound<'_, PyAny>) -> PyResult<Accepted> {
+    accepted(&names.extract::<Vec<String>>()?)
 }
 
 fn parsed<'a, V, E: std::fmt::Display>(

@@ -20,8 +20,8 @@ use crate::load::{Memory, Options, ReplacedRows};
 /// Keeps the result of a part small. The distinct keys of a larger input are estimated within about 3%.
 const SAMPLE_MAX: usize = 2_048;
 
-/// The rows, sizes, level and sample of an [`InputStats`].
-type Measured = (u64, (u64, u64, u64), u32, Vec<u64>);
+/// The rows, sizes, level, sample and features of an [`InputStats`].
+type Measured = (u64, (u64, u64, u64), u32, Vec<u64>, Vec<u16>);
 
 /// The fields of `Part` that a job needs.
 #[derive(FromPyObject, IntoPyObject)]
@@ -95,19 +95,22 @@ impl LoadJob {
     /// Checks that a replacement fits. Returns its row counts in a dry run.
     fn accept(&mut self, py: Python<'_>, parts: Vec<Measured>) -> PyResult<Option<ReplacedRows>> {
         let (Group { group, engine, .. }, mut stats) = (self.group.get(), InputStats::default());
-        for (rows, (bytes, keys, values), level, sample) in parts {
+        for (rows, (bytes, keys, values), level, sample, features) in parts {
             let mut part = InputStats::default();
             (part.rows, part.bytes, part.level, part.sample) = (rows, bytes, level, sample.into_iter().collect());
             (part.key_memory, part.value_memory) = (keys, values);
+            part.features = features.into_iter().collect();
             stats.merge(&part);
         }
         if self.options.dry_run {
-            self.memory = engine.wait(py, MemoryEstimate::new(group, &stats, self.options.job().replace.is_some()))?;
+            self.memory = engine.wait(py, MemoryEstimate::new(group, &stats, self.options.replace))?;
         }
-        let checked = match (&mut *self.job, self.options.job().replace) {
-            (Some((job, _)), _) => engine.wait(py, job.check_memory(&stats))?.map(|()| None),
-            (None, Some(max_shrink)) => engine.wait(py, Replaced::preview(group, &stats, max_shrink))?.map(Some),
-            (None, None) => Ok(None),
+        let checked = match &mut *self.job {
+            Some((job, _)) => engine.wait(py, job.check_input(&stats))?.map(|()| None),
+            None if self.options.replace => {
+                engine.wait(py, Replaced::preview(group, &stats, self.options.job().tolerance))?.map(Some)
+            }
+            None => Ok(None),
         };
         Ok(checked.map_err(of_load)?.map(ReplacedRows::from))
     }
@@ -215,6 +218,7 @@ impl LoadPart {
                 (stats.bytes, stats.key_memory, stats.value_memory),
                 stats.level,
                 stats.sample.into_iter().collect(),
+                stats.features.into_iter().collect(),
             ),
         ))
     }

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import stoa
+from stoa._consequences import KINDS
 from support import Define
 
 pytest_plugins = ["package_fixtures"]
@@ -58,8 +59,8 @@ def drop_archived_groups() -> Iterator[None]:
         # A test may have dropped them, or added a definition that depends on them.
         with warnings.catch_warnings(), suppress(stoa.StoaError):
             warnings.simplefilter("ignore")
-            client.drop("view", f"p/{group.name}_view@1")
-            client.drop("group", group.full_name)
+            client.drop("view", f"p/{group.name}_view@1", accept=KINDS)
+            client.drop("group", group.full_name, accept=KINDS)
 
 
 @pytest.fixture(scope=cluster_scope)
@@ -92,7 +93,7 @@ def new_shop(client):
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         for shop in shops:
-            client.apply(stoa.Project(shop.project), replace(shop.group, history=None), delete=True)
+            client.apply(stoa.Project(shop.project), replace(shop.group, history=None), delete=True, accept=KINDS)
 
 
 @pytest.fixture(scope="session")

@@ -15,6 +15,7 @@ from feast import types as t
 from google.protobuf.json_format import MessageToJson
 
 import stoa
+from stoa._consequences import KINDS
 
 NOW = datetime.now(UTC).replace(microsecond=0)
 HOUR = timedelta(hours=1)
@@ -26,7 +27,7 @@ class Project:
 
     def __init__(self, client: stoa.Client, name: str = "") -> None:
         self.client, self.name = client, name or f"m{uuid4().hex[:12]}"
-        self._online = {"type": "stoa", "seeds": client.seeds, "certs": client.certs}
+        self._online = {"type": "stoa", "seeds": client.seeds, "certs": client.certs, "accept": list(KINDS)}
         self.sqlite = self._store("sqlite", {"type": "sqlite", "path": f"{self.name}-online.db"})
         self.stoa = self._store("stoa", self._online)
 

@@ -11,7 +11,7 @@ import stoa
 
 os.environ |= {"FULL_REPO_CONFIGS_MODULE": __name__, "FEAST_IS_LOCAL_TEST": "True"}
 # The tests read rows that are older than the ttl of their views.
-_STORE = ({"type": "stoa", "enforce_ttl": False}, None)
+_STORE = ({"type": "stoa", "enforce_ttl": False, "accept": ["delete-rows", "break-readers"]}, None)
 # These tests are about another store: they start DynamoDB, or set a Redis option.
 _OF_OTHERS = ("_dynamo", "test_entity_ttl_online_store")
 

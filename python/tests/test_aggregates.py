@@ -12,6 +12,7 @@ import pytest
 
 import stoa
 from stoa import Aggregate
+from stoa._consequences import KINDS
 from stoa._load_job import LoadJob
 from stoa.errors import BadRows, Conflict, InvalidInput, StoaError
 from stoa.offline._archive.retention import apply_retention
@@ -127,7 +128,7 @@ def test_a_new_version_is_refilled_from_history_once(client, define):
     client.apply(stoa.Source("refilled", topic="t", format="json", group=new.name))
     with pytest.raises(Conflict, match="before you define its source"):
         new.history.refill(old.history.location)
-    client.drop("source", "p/refilled")
+    client.drop("source", "p/refilled", accept=KINDS)
 
 
 def test_retention_keeps_the_windows_of_its_period(define):
@@ -193,8 +194,8 @@ def test_erasure_restore_and_a_load_after_a_split(here):
 
         with pytest.raises(Conflict, match="already has rows"):
             client.group(definition).history.refill(here / "earlier")
-        client.drop("view", "p/v@1")
-        client.drop("group", "p/g@1")
+        client.drop("view", "p/v@1", accept=KINDS)
+        client.drop("group", "p/g@1", accept=KINDS)
         client.apply(definition)
         assert client.group(definition).history.refill(here / "earlier").rows_written == 5
     finally:

@@ -19,6 +19,7 @@ import pytest
 import stoa
 from local_nodes import Nodes
 from offline_support import all_rows
+from stoa._consequences import KINDS
 from stoa.offline._archive import group_archiver
 from stoa.offline._archive.archiver import Archiver, Options
 from stoa.offline._archive.run import Run
@@ -44,7 +45,7 @@ def nodes(shared):
     yield shared
     shared.stop_archivers()
     for name in shared.client.names("group"):
-        shared.client.drop("group", name)
+        shared.client.drop("group", name, accept=KINDS)
 
 
 def rows_at(location, *columns):
@@ -66,7 +67,7 @@ def test_a_local_cluster_archives_every_write_through_schema_changes(client):
         group = stoa.FeatureGroup(
             "archived", project="p", entity=entity, features=features, event_time="at", history=True
         )
-        client.apply(entity, group)
+        client.apply(entity, group, accept="clear-features")
         return client.group(group)
 
     entity, half = stoa.Entity("archived", keys={"id": "Int64"}), stoa.Feature("half", "Float32", storage="float16")
@@ -150,7 +151,7 @@ def test_a_destination_changes_only_with_its_table_or_on_request(nodes):
     assert not Path("second/p").exists()
 
     for x, adopt in [(2, []), (3, ["--adopt", group.name])]:
-        nodes.client.drop("group", group.name)
+        nodes.client.drop("group", group.name, accept=KINDS)
         group = nodes.define("moved", {"x": "Int32"}, history=True)
         write(group, {"id": [x], "at": [AT], "x": [x]})
         archive_once(nodes, "first", *adopt)

@@ -15,6 +15,7 @@ import pyarrow as pa
 import pytest
 
 import stoa
+from stoa._consequences import KINDS
 from support import another, eventually, frozen, variables
 
 AT = datetime(2026, 1, 2, 3, 4, 5, 6, timezone(timedelta(hours=2)))
@@ -118,6 +119,23 @@ def test_retried_rows_and_deletes_keep_their_times(define):
     assert read(view, [1, 2, 3]) == [1, None, 9]
 
 
+def test_a_delete_as_of_now_fails_if_its_row_stays(define):
+    group, view = define({"x": "Int64"}, event_time="at")
+    ahead = datetime.now(UTC) + timedelta(minutes=4)
+    with group.buffered_writer(linger=60) as writer:
+        writer.write([{"id": 1, "at": AT, "x": 1}, {"id": 2, "at": ahead, "x": 2}])
+        writer.delete([2], at=AT)
+        writer.flush()
+        writer.delete([1, 2, 3])
+        writer.write_row({"id": 3, "at": ahead, "x": 3})
+        with pytest.raises(stoa.BufferedWriteError, match="1 of the rows are newer"):
+            writer.flush()
+        [kept] = writer.take_failed()
+        assert isinstance(kept.error, stoa.Conflict) and kept.is_delete and kept.rows["id"].to_pylist() == [2]
+        writer.delete([2], at=datetime.fromisoformat(str(kept.error).split("set to ")[1].split()[0]))
+    assert read(view, [1, 2, 3]) == [None, None, 3]
+
+
 def test_buffered_events_go_to_the_new_generation(define):
     group, view = define({"n": "Int64"}, event_time="at", aggregates=[stoa.Aggregate("x", "sum", of="n", window="1d")])
     event = {"id": 1, "at": datetime.now(UTC)}
@@ -176,8 +194,8 @@ def test_a_timeout_or_ctrl_c_keeps_the_buffered_rows(client, define):
 def test_an_unclosed_writer_reports_lost_rows(client, define, caplog):
     (group, view), other = define({"x": "Int64"}), another(client)
     kept, dropped = (other.group(group.name).buffered_writer(linger=60) for _ in range(2))
-    client.drop("view", view.name)
-    client.drop("group", group.name)
+    client.drop("view", view.name, accept=KINDS)
+    client.drop("group", group.name, accept=KINDS)
     kept.delete([1])
     dropped.write_row({"id": 1, "x": 1})
     del dropped

@@ -148,7 +148,9 @@ def test_reads_and_training_sets_agree_with_the_model(client, joiner, pytestconf
 
     def train(moments, **options):
         labels = labels_at(moments)
-        result = view.training_set(to_spark(spark, labels) if spark else labels, time="t", progress=False, **options)
+        result = view.training_set(
+            to_spark(spark, labels) if spark else labels, time="t", accept="label-leak", progress=False, **options
+        )
         return (from_spark(result) if spark else result.to_arrow()).drop_columns(labels.column_names).to_pylist()
 
     hours, reads = [(time.time_ns() // 1000 // HOUR - back) * HOUR for back in range(6, -1, -1)], {}
@@ -168,10 +170,10 @@ def test_reads_and_training_sets_agree_with_the_model(client, joiner, pytestconf
     results, per_group = [], {name: rng.choice([0, HOUR, 2 * HOUR]) for name in GROUPS} | {"product": HOUR}
     for strictly_before, delays in itertools.product((False, True), (Counter(), per_group)):
         delay = {name: timedelta(microseconds=us) for name, us in delays.items()}
-        compare = int.__lt__ if strictly_before else int.__le__
+        lags = {name: max(delays[name] + strictly_before, name in AGGREGATES) for name in GROUPS}
         rows = []
         for now in moments:
-            rows += expected(now, lambda group, at: compare(at + delays[group], now))  # noqa: B023
+            rows += expected(now, lambda group, at: at + lags[group] <= now)  # noqa: B023
         assert train(moments, strictly_before=strictly_before, delay=delay or None) == rows
         assert rows not in results, "these events do not tell the options apart"
         assert [name for name in view.features if not any(row[name] for row in rows)] == []

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import stoa
+from stoa._consequences import KINDS
 from support import command
 
 PYTHON = """
@@ -82,7 +83,7 @@ def test_python_and_yaml_come_to_the_same(client: stoa.Client) -> None:
     assert client.plan("ours.yaml") == []
     assert "+ttl: 31d" in repr(client.plan(YAML.replace("30d", "31d")))
     with pytest.raises(stoa.Conflict, match="deal"):
-        client.drop("group", "market/stats@2")
+        client.drop("group", "market/stats@2", accept=KINDS)
 
 
 def test_the_program_takes_a_file_of_python(client: stoa.Client) -> None:
@@ -126,7 +127,7 @@ def test_a_source_is_planned_applied_and_dropped_like_other_definitions(client: 
     assert client.names("source") == ["p/offers"]
     with pytest.raises(stoa.InvalidInput, match="<Source p/offers>.*topic"):
         client.apply(replace(source, topic="no blanks"))
-    client.drop("source", source.full_name)
+    client.drop("source", source.full_name, accept=KINDS)
     assert client.names("source") == []
 
 
@@ -137,9 +138,9 @@ def test_definitions_do_not_need_the_binary(client: stoa.Client, monkeypatch: py
     first = client.apply(project, entity, groups)
     again = client.apply(project, entity, groups)
     assert (first.defined, again.defined, again.unchanged) == (5, 0, 5) and again.version >= first.version
-    client.drop("group", "native/c@1")
+    client.drop("group", "native/c@1", accept=KINDS)
     assert [change.action for change in client.plan(project, groups[0], delete=True)] == ["delete"]
-    assert client.apply(project, groups[0], delete=True).deleted == 1
+    assert client.apply(project, groups[0], delete=True, accept=KINDS).deleted == 1
     with pytest.raises(stoa.NotFound) as raised:
         client.apply(replace(groups[0], project="missing"))
     assert raised.value.code == "NotFound"

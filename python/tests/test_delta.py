@@ -58,7 +58,7 @@ def labels(path):
 
 def trained(view, *keys, at=None):
     frame = {"id": list(keys), "at": [at or datetime.now(UTC)] * len(keys)}
-    return view.training_set(frame, time="at").to_arrow()["x"].to_pylist()
+    return view.training_set(frame, time="at", accept="label-leak").to_arrow()["x"].to_pylist()
 
 
 def interrupt(phase, rows, _total):
@@ -141,11 +141,22 @@ def test_changes_keep_the_newest_row_of_each_key(define, feed):
     ]
 
 
-def test_deleting_one_of_two_tied_rows_serves_the_other(define):
+def test_different_rows_of_a_key_without_an_event_time_are_refused_until_one_is_deleted(define):
     group, _ = define(X)
     table = put(feed=None, id=[1, 1, 2], x=[1, 2, 3])
-    with pytest.warns(UserWarning, match="compaction can change which one wins"):
-        group.write("t")
+    with pytest.raises(InvalidInput, match="key 1 has different rows.* Keep one row per key"):
+        group.write("t", changes=True, on_bad="skip")
+    assert not stored(group)
+    table.delete("x = 2")
+    group.write("t", changes=True)
+    assert stored(group) == {1: 1, 2: 3}
+
+
+def test_deleting_a_correction_serves_the_row_that_it_tied_with(define):
+    group, _ = define(X)
+    for rows in ({"id": [1, 2], "x": [1, 3]}, {"id": [1], "x": [2]}):
+        table = put(feed=None, **rows)
+        group.write("t", changes=True)
     table.delete("x = 2")
     assert group.write("t", changes=True).rows_read == 1
     assert stored(group) == {1: 1, 2: 3}
@@ -494,15 +505,15 @@ def test_changes_are_refused_beside_staged_rows(client, define):
 
 @full
 @pytest.mark.parametrize("more", [{}, OFFLINE], ids=["online", "offline"])
-def test_only_tied_rows_with_different_values_cause_a_warning(client, define, more):
+def test_only_tied_rows_with_different_values_are_refused(client, define, more):
     group, _ = define(X, event_time="at", **more)
     put(id=[1, 1, 1], x=[1, 1, 2], at=ago(1, 1, 2))
     assert group.write("t").warning is None
     put(id=[2, 1], x=[3, 3], at=ago(1, 2))
-    ended = run(client, "load", group.name, "t", "--json")
-    report = json.loads(ended.stdout)
-    assert ended.returncode == 0 and "compaction can change which one wins" in report["warning"]
-    assert "two rows of key 1 have the same event time" in str(report["notes"])
+    ended = run(client, "load", group.name, "t")
+    assert ended.returncode == 1 and "key 1 has different rows with the same event time" in ended.stderr
+    DeltaTable("t").delete("x = 2")
+    report = json.loads(run(client, "load", group.name, "t", "--json").stdout)
     assert "keys deleted from the table since version 0 stay" in str(report["notes"])
 
 

@@ -21,11 +21,12 @@ from sklearn.pipeline import make_pipeline
 
 import stoa
 from java_support import url_of
+from stoa._consequences import KINDS
 from stoa.encoders import Buckets, Hash, Impute, MinMaxScale, OneHot, Ordinal, RobustScale, StandardScale
 from support import command
 
 pytestmark = pytest.mark.filterwarnings(
-    "ignore:.*(`personal` has no effect|label leakage|Bins whose width|is constant|unknown categ)"
+    "ignore:.*(`personal` has no effect|Bins whose width|is constant|unknown categ)"
 )
 
 ROOT = Path(__file__).parents[2]
@@ -88,7 +89,7 @@ def make_rows():
 
 
 ROWS = make_rows()
-LABELS = pd.DataFrame({"id": range(KEYS), "at": AT + timedelta(hours=1), "budget": np.arange(KEYS) % 11 / 2})
+LABELS = pd.DataFrame({"id": range(KEYS), "at": AT + timedelta(days=1), "budget": np.arange(KEYS) % 11 / 2})
 IS_TRAINED = LABELS.id < TRAINED
 
 
@@ -390,7 +391,7 @@ def test_a_later_personal_mark_names_the_view_that_has_the_values(client):
     with pytest.warns(UserWarning, match="view enc_closed/homes@2 has values of it in its constants"):
         client.apply(marked)
     client.apply(view.fit(training, [Hash("city", 8)], version=3))
-    client.drop("view", "enc_closed/homes@2")
+    client.drop("view", "enc_closed/homes@2", accept=KINDS)
     with warnings.catch_warnings():
         warnings.filterwarnings("error", ".*in its constants")
         client.apply(replace(marked, owner="crm"))
@@ -415,7 +416,7 @@ def test_roles_links_and_aliases_are_kept(client, view):
 
 def test_vocabularies_are_served_up_to_their_limits(client, define):
     group, view = define({"word": "String"}, event_time="at", history=True)
-    labels = pd.DataFrame({"id": range(10_001), "at": AT + timedelta(hours=1)})
+    labels = pd.DataFrame({"id": range(10_001), "at": AT + timedelta(days=1)})
     group.write({"id": labels.id, "at": [AT] * len(labels), "word": [f"word {n:05}" for n in labels.id]})
     training = view.training_set(labels, time="at", name="words")
     for version, encoder, limit in (2, Ordinal("word"), 10_000), (3, OneHot("word"), 256):

@@ -17,6 +17,7 @@ import stoa
 from local_nodes import Nodes
 from offline_support import all_rows
 from stoa import Entity
+from stoa._consequences import KINDS
 from stoa._native import Sweep
 from stoa.offline._erasure.sweep import run_command as run_sweep
 from stoa.offline._tables.storage import Storage
@@ -111,7 +112,7 @@ def test_an_archiver_erases_many_requests_in_one_rewrite_and_old_tables_too(here
     archive(cluster, history)
     define(cluster, "off", user, history=False)
     for name in ("dropped", "other"):
-        cluster.drop("group", groups[name].name)
+        cluster.drop("group", groups[name].name, accept=KINDS)
 
     ids = [http(cluster, entity="user", keys={"email": key})[1]["id"] for key in (KEY, "second")]
     eventually(lambda: not any(waits(cluster, id, "online") for id in ids))

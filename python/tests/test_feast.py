@@ -26,6 +26,7 @@ from feast.protos.feast.types.Value_pb2 import Value
 import stoa
 from feast_stoa import _engine
 from feast_stoa._columns import Column
+from stoa._consequences import KINDS
 from support import eventually
 
 NOW = datetime.now(UTC).replace(microsecond=0)
@@ -46,7 +47,9 @@ def opened(project: str, online: dict[str, Any]) -> FeatureStore:
 
 @pytest.fixture
 def store(client: stoa.Client) -> Iterator[FeatureStore]:
-    store = opened(f"f{uuid.uuid4().hex}", {"type": "stoa", "seeds": client.seeds, "certs": client.certs})
+    store = opened(
+        f"f{uuid.uuid4().hex}", {"type": "stoa", "seeds": client.seeds, "certs": client.certs, "accept": list(KINDS)}
+    )
     store.apply([USER, SHOP])
     yield store
     store.teardown()
@@ -361,4 +364,4 @@ def test_a_group_of_others_is_read_and_left_alone(store: FeatureStore, client: s
     eventually(lambda: read(store, "u:x", 1) == [5])
     store.apply([], objects_to_delete=[users], partial=False)
     assert client.plan(group) == []
-    client.drop("group", group.full_name)
+    client.drop("group", group.full_name, accept=KINDS)

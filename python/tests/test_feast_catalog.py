@@ -24,6 +24,7 @@ from feast.protos.feast.types.Value_pb2 import Value
 
 import stoa
 from feast_project import HOUR, NOW, SHOP, Project, materialize, read, source, view
+from stoa._consequences import KINDS
 from support import command
 
 REGION = Entity(name="region", join_keys=["Region"], value_type=ValueType.STRING)
@@ -85,7 +86,7 @@ def test_another_type_is_refused_while_a_stoa_view_reads_the_feature(project: Pr
     native = stoa_view(project, group, "n")
     with pytest.raises(stoa.Conflict, match=f"n of sales needs the type String.*{native.name}"):
         fill(project, t.String, "a", 3)
-    project.client.drop("view", native.name)
+    project.client.drop("view", native.name, accept=KINDS)
     fill(project, t.String, "a", 3)
     assert read(project.stoa, ["sales:n"], shop_id=[1]) == {"n": ["a"]}
     native = stoa_view(project, group, list(project.client.group(group).features)[1])
@@ -204,6 +205,22 @@ def test_deletion_and_teardown_leave_no_feature_group(project: Project) -> None:
         else:
             project.stoa.teardown()
         assert project.groups() == []
+
+
+def test_rows_are_deleted_or_expired_only_once_that_is_accepted(project: Project) -> None:
+    rows, config = source("rows", {"shop_id": [1], "n": [10]}), project.stoa.config.online_store
+    full, empty = (view(name, rows, {"n": t.Int64}) for name in ("full", "empty"))
+    config.accept = []
+    project.stoa.apply([SHOP, full, empty])
+    materialize(project.stoa, "full")
+    with pytest.raises(stoa.Conflict, match=r"expires 1 row.*`accept: \[expire-rows\]`"):
+        project.stoa.apply([view("full", rows, {"n": t.Int64}, ttl=HOUR / 60)])
+    with pytest.raises(stoa.Conflict, match=r"deletes 1 row.*`accept: \[delete-rows\]`"):
+        project.stoa.apply([], objects_to_delete=[empty, full], partial=False)
+    assert len(project.groups()) == 2
+    config.accept = ["delete-rows"]
+    project.stoa.apply([], objects_to_delete=[empty, full], partial=False)
+    assert project.groups() == []
 
 
 def test_a_refused_change_drops_nothing(project: Project) -> None:

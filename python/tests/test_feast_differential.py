@@ -25,6 +25,7 @@ from feast import types as t
 from feast.protos.feast.serving.ServingService_pb2 import FieldStatus
 
 import stoa
+from stoa._consequences import KINDS
 
 SEEDS = range(*map(int, os.environ.get("FEAST_SEEDS", "3").split(":")))
 STEPS = 30
@@ -84,7 +85,7 @@ class Run:
     def __init__(self, seed: int, client: stoa.Client, log: pytest.LogCaptureFixture) -> None:
         self.random, self.client, self.log = random.Random(seed), client, log
         self.project = f"d{uuid.uuid4().hex}"
-        online = {"type": "stoa", "seeds": client.seeds, "certs": client.certs}
+        online = {"type": "stoa", "seeds": client.seeds, "certs": client.certs, "accept": list(KINDS)}
         self.sqlite = opened("expected", {"type": "sqlite", "path": "online.db"}, "local")
         self.stores = [opened(self.project, online, engine) for engine in ("local", "feast_stoa.StoaComputeEngine")]
         self.views: dict[str, View] = {}

@@ -19,6 +19,7 @@ import stoa
 from local_nodes import Nodes
 from offline_support import all_rows
 from stoa import Entity, Feature, FeatureGroup, _local
+from stoa._consequences import KINDS
 from stoa.offline._archive.archiver import Archiver, Options
 from stoa.offline._archive.run import Run
 from stoa.offline._repair.refill import refill
@@ -187,7 +188,7 @@ def test_a_restore_does_not_bring_erased_rows_back(cluster, here):
     command(cluster, "restore", "backups", "--merge")
     assert keys_in(group, "member_id") == [2]
     # The recreated feature group starts without rows or tombstones, so only the erasure list keeps member 1 out.
-    cluster.drop("group", group.name)
+    cluster.drop("group", group.name, accept=KINDS)
     command(cluster, "restore", "backups", "--merge")
     assert keys_in(cluster.group(group.name), "member_id") == [2]
 
@@ -325,9 +326,9 @@ def history(cluster, here):
     """A destination. Later tests do not archive the feature groups of this one."""
     yield here / "history"
     for view in cluster.names("view"):
-        cluster.drop("view", view)
+        cluster.drop("view", view, accept=KINDS)
     for status in cluster._link.connection().histories():
-        cluster.drop("group", status["group"])
+        cluster.drop("group", status["group"], accept=KINDS)
 
 
 @pytest.mark.full
@@ -337,7 +338,7 @@ def test_the_table_of_a_dropped_group_of_another_entity_needs_a_decision(cluster
         write(group, ago(days=1), code=[7])
     archive(cluster, history)
     stop_archiving(cluster)
-    cluster.drop("group", "p/part@1")
+    cluster.drop("group", "p/part@1", accept=KINDS)
     labels = history / "_training_sets/p/dropped/labels"
     labels.mkdir(parents=True)
     (labels / "0.parquet").touch()
@@ -417,7 +418,7 @@ def test_history_whose_location_a_restore_has_lost_is_a_problem(cluster, history
     write(group, ago(days=1), VALUE, lodger=[KEY])
     archive(cluster, history)
     command(cluster, "backup", "backups", "--project=inn")
-    cluster.drop("group", group.name)
+    cluster.drop("group", group.name, accept=KINDS)
     # A new cluster would not remember the destination either.
     command(cluster, "forget", "--untrack-history", str(history))
     command(cluster, "restore", "backups", "--merge")
@@ -478,7 +479,7 @@ def test_no_byte_of_history_keeps_a_key_or_its_values(cluster, history, here):
     write(users, ago(days=400), email=["kept"])
     write(users, ago(minutes=-3), VALUE, email=[KEY])
     archive(cluster, history)
-    cluster.drop("group", dropped.name)
+    cluster.drop("group", dropped.name, accept=KINDS)
     define(cluster, "off", user, history=False)
     cluster._link.connection().record_export("p/v@1", "/exports/train.parquet", None)
 

@@ -8,13 +8,14 @@ from typing import Any
 import pytest
 
 import stoa
+from stoa._consequences import KINDS
 from support import Define, another
 
 
 def drop(client: stoa.Client, group: stoa.Group, view: stoa.View) -> None:
     with another(client) as other:
-        other.drop("view", view.name)
-        other.drop("group", group.name)
+        other.drop("view", view.name, accept=KINDS)
+        other.drop("group", group.name, accept=KINDS)
 
 
 def recreate(
@@ -121,7 +122,7 @@ def test_keys_without_names_are_not_applied_to_other_key_columns(client: stoa.Cl
         return client.group(group)
 
     old = define("buyer", "seller")
-    client.drop("group", old.name)
+    client.drop("group", old.name, accept=KINDS)
     new = define("seller", "buyer")
     new.write({"buyer": [1, 2], "seller": [2, 1], "n": [12, 21]})
     for _ in range(2):

@@ -181,9 +181,9 @@ def test_own_rows_as_labels_need_other_names_and_an_earlier_cutoff(client, daily
     assert not [one for one in recwarn if one.category is UserWarning]
     labels.to_parquet("own.parquet")
     for form in (labels, labels.to_pandas(), "own.parquet"):
-        with pytest.warns(UserWarning, match="3 of 3 labels .* own time.*strictly_before=True") as caught:
+        with pytest.raises(stoa.Unaccepted, match="3 of 3 labels .* own time.*strictly_before=True") as refusal:
             view.training_set(form, "at", wait=False)
-        assert sum("leakage" in str(one.message) for one in caught) == 1
+        assert len(refusal.value.consequences) == 1
     assert len(view.training_set(group.history.read(day(9), columns=[]), "at", delay="1s").to_arrow()) == 0
 
 
@@ -191,9 +191,9 @@ def test_own_rows_of_a_snapshot_are_known_from_their_source(define):
     group, view = define({"x": "Int8"}, event_time="at", history=True)
     group.history.backfill({"id": range(20), "at": [day(1)] * 20, "x": range(20)})
     labels = group.history.read(columns=[])
-    with pytest.warns(UserWarning, match="own row.*strictly_before=True"):
+    with pytest.raises(stoa.Unaccepted, match="own row.*strictly_before=True"):
         view.training_set(labels, "At", wait=False)
-    with pytest.warns(UserWarning, match="own row.*leave it out of current_values"):
+    with pytest.raises(stoa.Unaccepted, match="own row.*leave it out of current_values"):
         view.training_set(labels, "at", current_values=[group], wait=False)
 
 
@@ -245,8 +245,8 @@ def test_a_named_set_remembers_whose_history_its_labels_are(client, define):
     [saved] = [one for one in client.training_sets() if one.name == "p/paid"]
     assert _labels_have(saved.storage, ["history_payer"]) and not _labels_have(saved.storage, ["other"])
 
-    command(client, "drop", "view", view.name)
-    command(client, "drop", "group", group.name)
+    command(client, "drop", "view", view.name, "--yes")
+    command(client, "drop", "group", group.name, "--yes")
     with pytest.warns(UserWarning, match="erasure receipts .* will not list .*later.parquet") as caught:
         client.training_set("paid").to_parquet("later.parquet")
     assert caught[0].filename == __file__
@@ -256,7 +256,7 @@ def test_a_named_set_remembers_whose_history_its_labels_are(client, define):
 def test_current_values_of_the_labels_own_aggregates_are_a_leak(orders):
     group, view = orders()
     group.history.backfill(events(1, 2))
-    with pytest.warns(UserWarning, match="leakage.*leave it out of current_values"):
+    with pytest.raises(stoa.Unaccepted, match="leakage.*leave it out of current_values"):
         view.training_set(group.history.read(columns=[]), "at", strictly_before=True, current_values=[group])
 
 
@@ -364,5 +364,5 @@ def test_spark_rows_serve_as_labels(spark, daily):
     labels = group.history.read(day(2), columns=["x"], rename={"x": "label", "at": "_event_time"}, spark=spark)
     rows = from_spark(view.training_set(labels, "_event_time", strictly_before=True)).to_pydict()
     assert (rows["label"], rows["x"]) == ([2, 3, 4], [1, 2, 3])
-    with pytest.warns(UserWarning, match="own time"):
+    with pytest.raises(stoa.Unaccepted, match="own time"):
         view.training_set(labels, "_event_time")

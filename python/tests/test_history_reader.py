@@ -15,6 +15,7 @@ import pytest
 
 import stoa
 from stoa import Feature, _arrow, _local, _native
+from stoa._consequences import KINDS
 from support import command, eventually
 from test_reads import VALUES
 
@@ -81,7 +82,7 @@ def shared():
 def cluster(shared):
     yield shared
     for history in shared.native.histories():
-        shared.client.drop("group", history["group"])
+        shared.client.drop("group", history["group"], accept=KINDS)
 
 
 def at(hour):
@@ -218,7 +219,7 @@ def test_history_that_is_enabled_later_starts_there(cluster):
 def test_a_recreated_group_is_not_found(cluster):
     group = cluster.define(name="recreated", history=True)
     reader = cluster.reader(group)
-    cluster.client.drop("group", group.name)
+    cluster.client.drop("group", group.name, accept=KINDS)
     cluster.define(name="recreated", history=True)
     with pytest.raises(stoa.NotFound):
         reader.read(60, 1)

@@ -9,10 +9,9 @@ import pyarrow as pa
 import pytest
 
 from offline_support import DAY_US, all_rows, append, create_table, definition_of
-from stoa import InvalidInput
 from stoa.offline._archive.retention import apply_retention
 from stoa.offline._engines.duckdb import DuckDB
-from stoa.offline._repair.rollback import check_is_last
+from stoa.offline._repair.rollback import later_writes
 from stoa.offline._tables.state import BLOCK_ROWS, Switch
 from stoa.offline._tables.storage import Storage
 from stoa.offline._tables.switch import with_rollback
@@ -176,9 +175,8 @@ def test_events_that_a_source_replays_count_once(joiner):
 def test_a_plain_rollback_does_not_reach_past_much_later_writes():
     table = create_table("t", definition_of({"x": "Int64"}))
     append(table, [{"id": 1, "_event_time": DAY_US, "x": 1}])
-    check_is_last(table, 0, DAY_US, "a load")
-    with pytest.raises(InvalidInput, match="--to 1970-01-01T00:00:00Z"):
-        check_is_last(table, 0, 1, "a load")
+    assert later_writes(table, DAY_US, "a load") == []
+    assert [one.kind for one in later_writes(table, 1, "a load")] == ["undo-writes"]
 
 
 def test_the_fifth_history_format_opens():

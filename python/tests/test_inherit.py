@@ -52,7 +52,7 @@ def ago(days):
 
 def train(view, days, key=1, **options):
     labels = {next(iter(view.keys)): key, "t": list(map(ago, days))}
-    return view.training_set(labels, time="t", **options).to_arrow().drop(list(labels)).to_pydict()
+    return view.training_set(labels, time="t", accept="label-leak", **options).to_arrow().drop(list(labels)).to_pydict()
 
 
 def test_deletes_partial_writes_and_changed_features_are_inherited(version):

@@ -16,6 +16,7 @@ import pytest
 
 import stoa
 from input_forms import FORMS
+from stoa._consequences import KINDS
 
 NOON = datetime(2024, 3, 2, 12, 0, 0, 7, UTC)
 UUIDS = [UUID(int=2**127 + 1), UUID(int=5)]
@@ -126,7 +127,9 @@ class Lab:
     def backfill(self, form, columns):
         keys = new_keys()
         self.group.history.backfill(form(keys | {"at": [NOON] * 3} | columns("")), progress=False)
-        return found(self.stored.training_set(as_text(keys) | {"at": NOON}, "at", wait=False).to_arrow())
+        return found(
+            self.stored.training_set(as_text(keys) | {"at": NOON}, "at", accept="label-leak", wait=False).to_arrow()
+        )
 
     def inputs(self, form, columns):
         answer = self.echo.get(as_text(self.keys), inputs=form(columns("in_", INPUTS)), timeout=60)
@@ -134,7 +137,7 @@ class Lab:
 
     def labels(self, form, columns):
         labels, name = form(self.keys | {"at": [NOON] * 3} | columns("in_", INPUTS)), f"set{next(_numbers)}"
-        rows = self.echo.training_set(labels, "at", name=name).to_arrow()
+        rows = self.echo.training_set(labels, "at", name=name, accept="label-leak").to_arrow()
         saved = self.client.training_set(f"forms/{name}").to_arrow()
         self.client.drop_training_set(f"forms/{name}")
         assert rows["count"].to_pylist() == saved["count"].to_pylist() == [1, 2, 3]
@@ -178,7 +181,7 @@ def lab(client):
         yield lab
     # The archiver would keep polling the histories.
     with warnings.catch_warnings(action="ignore"):
-        client.apply(stoa.Project("forms"), replace(lab.definition, history=None), delete=True)
+        client.apply(stoa.Project("forms"), replace(lab.definition, history=None), delete=True, accept=KINDS)
 
 
 def check_forms(call, names, expected):

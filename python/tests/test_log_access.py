@@ -9,6 +9,7 @@ import pytest
 import stoa
 from log_support import post, readable, send
 from stoa import Access, Entity, Feature, FeatureGroup, FeatureView, OnDemandFeature, Project
+from stoa._consequences import KINDS
 from support import command, eventually, variables
 from test_pending_erasures import key_of
 
@@ -110,7 +111,7 @@ def test_a_new_mark_closes_a_log_whose_view_was_dropped(cluster, source):
     view = replace(late.view, name="fit", features=[group["height"].hidden()], on_demand=computed)
     cluster.apply(group, grants, view)
     late.make_public()
-    cluster.drop("view", view.full_name)
+    cluster.drop("view", view.full_name, accept=KINDS)
     if source == "revoked":
         cluster.drop("grant", group.full_name, to=name)
 
@@ -139,7 +140,7 @@ def test_erasing_needs_the_owner_role_in_the_project_of_a_log(cluster):
     key, body = key_of(cluster, "bank_crm", "a", "owner"), {"entity": "bank", "keys": {"bank_id": 1}, "dry_run": True}
     assert post(cluster, "erasures", body, key)[0] == 403
     cluster.apply(replace(bank.view, logging=False))
-    cluster.drop("group", bank.log)
+    cluster.drop("group", bank.log, accept=KINDS)
     assert post(cluster, "erasures", body, key)[0] == 200
 
 

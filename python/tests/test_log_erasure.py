@@ -13,6 +13,7 @@ from local_nodes import Nodes
 from log_support import logged, post, readable, stored
 from offline_support import DAY_US, append
 from stoa import Entity, Feature, FeatureGroup, FeatureView, Logging, Lookup, Role, ViewFeature
+from stoa._consequences import KINDS
 from stoa.offline._archive.retention import apply_retention
 from stoa.offline._erasure.forget import Erasure, erase
 from support import command, eventually
@@ -112,8 +113,8 @@ def test_readers_leave_out_pending_rows_and_the_erasure_waits_for_dropped_logs(c
     for log in logs:
         logged(cluster, log, theirs=person, half=person | {"since": None}, other=person | {"since": "2020-02-04"})
     tables = [location(cluster, log) for log in logs]
-    cluster.drop("view", views[1].full_name)
-    cluster.drop("group", logs[1])
+    cluster.drop("view", views[1].full_name, accept=KINDS)
+    cluster.drop("group", logs[1], accept=KINDS)
     cluster.apply(stoa.Project("inn", access=stoa.Access(owners=["admin"])))
 
     id = submit(cluster, guest, key_of(cluster, "inn", "inn", "owner"), keys=person)
@@ -138,8 +139,8 @@ def test_an_entity_that_only_shares_the_key_name_needs_a_decision(cluster, how):
     logged(cluster, log, owner={"owner_id": 5, how: 6}, pet={"owner_id": 6, how: 5})
     table = location(cluster, log)
     # Only the log is left to tell that pets have such keys.
-    cluster.drop("view", view.full_name)
-    cluster.drop("group", groups[1].full_name)
+    cluster.drop("view", view.full_name, accept=KINDS)
+    cluster.drop("group", groups[1].full_name, accept=KINDS)
 
     def forget(**decision):
         if how == "command":
@@ -182,7 +183,7 @@ def test_personal_values_behind_a_hidden_link_make_the_erasure_incomplete(cluste
     cluster.forget("landlord", landlord_id=1)
     # Without the view, the mark below would not reach the log.
     with pytest.raises(stoa.Conflict, match="lacks the key owner of age"):
-        cluster.drop("view", view.full_name)
+        cluster.drop("view", view.full_name, accept=KINDS)
 
     cluster.apply(replace(view, logging=False))
     with pytest.warns(UserWarning, match="`personal` has no effect") as caught:
@@ -194,8 +195,8 @@ def test_personal_values_behind_a_hidden_link_make_the_erasure_incomplete(cluste
         cluster.forget("landlord", landlord_id=1)
     cluster.forget("flat", flat_id=2)
     location(cluster, log)
-    cluster.drop("group", log)
-    cluster.drop("view", view.full_name)
+    cluster.drop("group", log, accept=KINDS)
+    cluster.drop("view", view.full_name, accept=KINDS)
     id = submit(cluster, landlord, keys={"landlord_id": 1})
     command(cluster, "forget", "--untrack-history", table)
     shutil.rmtree(table)
@@ -262,7 +263,7 @@ def test_a_restored_cluster_continues_the_log_and_erases_its_earlier_rows(here, 
     command(first, "backup", "backups")
     logged(first, log, after={"member_id": 3})
     archive(first, here / "history")
-    assert f"keep    group {log}" in command(first, "restore", "backups", "--overwrite", "--yes")
+    assert f"keep    group {log}" in command(first, "restore", "backups", "--overwrite", "--yes", "--continue-history")
     archive(first, here / "history")
     assert readable(first, log, wait=False) == ["after", "one", "two"]
     submit(first, member, keys={"member_id": 1})
@@ -271,7 +272,7 @@ def test_a_restored_cluster_continues_the_log_and_erases_its_earlier_rows(here, 
 
     second = start(here / "second")
     request.addfinalizer(second.stop)
-    command(second, "restore", "backups", "--yes")
+    command(second, "restore", "backups", "--yes", "--continue-history")
     logged(second, log, replayed={"member_id": 1}, new={"member_id": 2})
     archive(second, here / "history")
     archive(second, here / "history")
@@ -291,7 +292,7 @@ def test_the_restore_of_a_project_brings_the_erasures_that_cover_only_its_log(he
 
     second = start(here / "second")
     request.addfinalizer(second.stop)
-    command(second, "restore", "backups", "--project", "p", "--yes")
+    command(second, "restore", "backups", "--project", "p", "--yes", "--continue-history")
     logged(second, log, replayed={"member_id": 1}, other={"member_id": 2})
     archive(second, here / "history")
     assert stored(here / "history/p/rank_log_v1") == ["other"]

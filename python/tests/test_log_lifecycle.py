@@ -13,6 +13,7 @@ import pytest
 
 import stoa
 from log_support import ago, logged, readable, stored
+from stoa._consequences import KINDS
 from stoa.offline._tables.storage import Storage
 from stoa.offline._tables.table import Table
 from stoa.offline._training.labels import SavedLabels
@@ -41,7 +42,7 @@ def test_a_changed_view_does_not_continue_the_log_of_a_dropped_one(new_shop, cli
     shop.serve([REQUEST])
     assert shop.rows("left") == [(4,)]
     table, changed = client.group(shop.log).history.location, replace(shop.definition, on_demand=DOUBLED)
-    client.drop("view", shop.view.name)
+    client.drop("view", shop.view.name, accept=KINDS)
     for call, view in [(client.plan, changed), (client.apply, replace(changed, logging=None)), (client.apply, changed)]:
         with pytest.raises(stoa.Conflict, match="has the rows of a different definition") as refusal:
             call(view)
@@ -62,7 +63,7 @@ def test_an_identical_view_continues_the_log_while_the_node_remembers_the_droppe
     shop.serve([REQUEST])
     client.apply(replace(shop.definition, logging=False))
     client.apply(shop.definition)
-    client.drop("view", shop.view.name)
+    client.drop("view", shop.view.name, accept=KINDS)
     with pytest.raises(stoa.Conflict, match="the same one with `logging`"):
         client.apply(replace(shop.definition, logging=False))
     client.apply(shop.definition)
@@ -70,7 +71,7 @@ def test_an_identical_view_continues_the_log_while_the_node_remembers_the_droppe
     shop.serve([("b", *REQUEST[1:])])
     assert readable(client, shop.log) == ["a", "b"]
 
-    client.drop("view", shop.view.name)
+    client.drop("view", shop.view.name, accept=KINDS)
     for change in range(64):
         client.apply(stoa.Project(shop.project, description=str(change)))
     with pytest.raises(stoa.Conflict, match="an earlier, unknown definition"):
@@ -81,12 +82,12 @@ def test_an_identical_view_continues_the_log_while_the_node_remembers_the_droppe
 def test_a_restore_does_not_put_another_view_over_a_log(new_shop, client):
     shop = new_shop(logging=None)
     command(client, "backup", "backups", "--project", shop.project)
-    client.drop("view", shop.view.name)
+    client.drop("view", shop.view.name, accept=KINDS)
     client.apply(replace(shop.definition, on_demand=DOUBLED, logging=True))
-    restore = "restore", "backups", "--project", shop.project, "--overwrite", "--yes"
+    restore = "restore", "backups", "--project", shop.project, "--overwrite", "--yes", "--continue-history"
     refusal = output(client, *restore, status=1)
     assert "its log has the rows of the current definition" in refusal
-    client.drop("view", shop.view.name)
+    client.drop("view", shop.view.name, accept=KINDS)
     refusal = output(client, *restore, status=1)
     assert "has a log with the rows of another definition" in refusal
     follow(client, refusal)

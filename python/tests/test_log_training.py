@@ -20,6 +20,7 @@ from sklearn.linear_model import LogisticRegression
 
 import stoa
 from log_support import PRODUCTS, ago
+from stoa._consequences import KINDS
 from stoa.encoders import Impute, OneHot, StandardScale
 from stoa.offline._logs import skew
 from stoa.offline._training import named, statistics
@@ -47,7 +48,7 @@ def test_logged_rows_have_their_types_and_statuses_also_after_the_view_is_droppe
 
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
-        client.drop("view", shop.view.name)
+        client.drop("view", shop.view.name, accept=KINDS)
     log, outcomes = client.log(shop.view.name), {"request_id": ["a"], "item": [2], "at": [ago()]}
     training = log.training_set(outcomes, "at")
     assert training.to_pandas()["at"].notna().tolist() == [False, True, False, False]
@@ -177,6 +178,20 @@ def test_a_fit_leaves_out_the_rows_that_were_erased_since_the_set_was_saved(new_
     assert (fitted.fitted_on.rows, fitted.tables) == (3, {"stock_columns": [1, 2, 3]})
     assert "(coalesce(price, 0.0) - 2.0)" in fitted.on_demand[-2].expression
     assert "coalesce(budget, 3.0)" in fitted.on_demand[-1].expression
+
+
+def test_a_fit_leaves_out_an_erased_row_that_the_checksum_misses(client, define):
+    """The row counts 1 in the checksum, and so does its absence."""
+    count = stoa.Aggregate("n", "count", window="lifetime")
+    group, view = define({"x": "Int8"}, {"once": "Int64"}, aggregates=[count], event_time="at", history=True)
+    group.write({"once": [1], "at": [ago(days=1)], "x": [1]})
+    group.history.flush()
+    group.write({"once": [2, 2], "at": [ago(days=1)] * 2, "x": [2, 2]})
+    view.training_set({"once": [1, 2], "at": [ago()] * 2}, "at", name="once")
+    client.forget(group.entity, once=1)
+    with pytest.warns(UserWarning, match="keys were erased"):
+        training = client.training_set("p/once")
+    assert view.fit(training, [Impute("n", "mean")]).fitted_on.rows == 1
 
 
 def test_a_fitted_version_keeps_the_owner_and_a_second_fit_is_told_to_choose_another(new_shop, client):

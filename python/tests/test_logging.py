@@ -15,6 +15,7 @@ import pandas as pd
 import pytest
 
 import stoa
+from stoa._consequences import KINDS
 from support import command, eventually, frozen
 
 ROOT = Path(__file__).parents[2]
@@ -155,7 +156,7 @@ def test_files_define_only_the_view_and_its_log_stays_as_long_as_the_view(shop, 
     assert '"sample": 0.25, "retention": "90d"' in text
     assert not client.plan(Path("exported"), delete=True)
     with pytest.raises(stoa.Conflict, match="remove `logging` from the view first"):
-        client.drop("group", shop.log)
+        client.drop("group", shop.log, accept=KINDS)
     with pytest.raises(stoa.InvalidInput, match="two columns named price"):
         client.apply(replace(shop.definition, logging=stoa.Logging(predictions=["price"])))
     other = stoa.Entity("log_other", keys={"item": "Int64"})
@@ -165,7 +166,7 @@ def test_files_define_only_the_view_and_its_log_stays_as_long_as_the_view(shop, 
     with pytest.raises(stoa.InvalidInput, match="set `logging` on its view"):
         client.apply(replace(shop.group, name="own_log", entity="stoa_log_row"))
 
-    client.apply(project, shop.group, replace(shop.definition, logging=False), delete=True)
+    client.apply(project, shop.group, replace(shop.definition, logging=False), delete=True, accept=KINDS)
     assert "label" in client.group(shop.log).features
     assert f"delete group {shop.log}" in str(client.plan(project, shop.group, delete=True))
 
@@ -209,5 +210,5 @@ def test_the_example_of_the_guide(client):
     assert (rows["product_id"], rows["score"], set(rows["customer_id"])) == ([1, 3, 2], [3.0, 2.0, 1.0], {7})
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
-        client.drop("view", "served/rank@1")
-        client.drop("group", "served/rank_log@1")
+        client.drop("view", "served/rank@1", accept=KINDS)
+        client.drop("group", "served/rank_log@1", accept=KINDS)

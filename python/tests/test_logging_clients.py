@@ -17,6 +17,7 @@ import pytest
 
 import stoa
 from java_support import url_of
+from stoa._consequences import KINDS
 
 ROOT = Path(__file__).parents[2]
 VIEW = "clients/all@1"
@@ -79,7 +80,7 @@ def view(client):
     yield client.view(definition)
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
-        client.apply(stoa.Project("clients"), items, delete=True)
+        client.apply(stoa.Project("clients"), items, delete=True, accept=KINDS)
 
 
 def exact(value):

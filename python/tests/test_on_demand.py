@@ -11,6 +11,7 @@ import pandas as pd
 import pytest
 
 import stoa
+from stoa._consequences import KINDS
 from support import command
 
 ENTITY = stoa.Entity("od_item", keys={"id": "Int64"})
@@ -162,7 +163,7 @@ def test_they_survive_export_restore_widening_and_a_restart(here):
         assert any("dot(taste, query)" in file.read_text() for file in Path("exported").rglob("*.yaml"))
         command(client, "plan", "exported", "--check")
         command(client, "backup", "saved")
-        client.drop("view", VIEW.full_name)
+        client.drop("view", VIEW.full_name, accept=KINDS)
         command(client, "restore", "saved", "--overwrite")
         # This one replaces the feature group under the view.
         command(client, "restore", "saved", "--overwrite", f"--group={group.full_name}")

@@ -35,6 +35,7 @@ from parity_support import (
 )
 from spark_support import from_spark, to_spark
 from stoa import Aggregate, _native
+from stoa._consequences import KINDS
 from stoa.encoders import Buckets, Encoder, Hash, Impute, MinMaxScale, OneHot, Ordinal, RobustScale, StandardScale
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*(is constant|nearly all values|recently read)")
@@ -53,6 +54,14 @@ FUNCTIONS = {
     "max": (ORDERED, {}),
     "last": (ITEMS, {"limit": 3}),
     "most_frequent": (ITEMS, {"limit": 2, "among": 5}),
+}
+# On Spark, each of these aggregates takes queries of its own, of several seconds. So they get one column for each way
+# in which the SQL treats a type.
+ON_SPARK = {
+    "distinct": ["zeros", "fine", "text"],
+    "stddev": ["int64", "narrow", "fine"],
+    "last": ["int8", "narrow_or_nan", "text"],
+    "most_frequent": ["zeros", "text"],
 }
 # The others are exact. The tolerance of these is relative only, so that it also holds for tiny values.
 ROUNDED = ("sum", "mean", "stddev")
@@ -123,14 +132,13 @@ def assert_aggregates_agree(define, engine, rng, aggregates):
         assert_same(served, training_set(view, engine, datetime.now(UTC)), meanings, rounded)
 
 
-# Spark runs several jobs for each aggregate that is not a total.
-@pytest.mark.timeout(900)
 @pytest.mark.parametrize("functions", list(batched(FUNCTIONS, 3, strict=False)), ids="-".join)
 def test_aggregates_agree(define, engine, functions, seed):
+    columns = {function: names for function, (names, _) in FUNCTIONS.items()} | (ON_SPARK if engine else {})
     aggregates = [
         Aggregate("", function, of=name, window="lifetime" if seed == 1 else "1d", **FUNCTIONS[function][1])
         for function in functions
-        for name in FUNCTIONS[function][0]
+        for name in columns[function]
     ]
     assert_aggregates_agree(define, engine, random.Random(seed), aggregates)
 
@@ -143,7 +151,7 @@ def test_aligned_lists_agree(define, engine, seed):
 
 def test_filters_agree(define, engine, seed):
     rng = random.Random(seed)
-    filters = expressions(rng, CONDITIONS, None if seed else 3)
+    filters = expressions(rng, CONDITIONS, None if seed and not engine else 3)
     assert_aggregates_agree(define, engine, rng, [Aggregate("", "count", window="1d", filter=one) for one in filters])
 
 
@@ -190,7 +198,7 @@ def test_expressions_agree(client, stored, engine, seed, half):
         view = client.view(definition)
         served = view.get(KEYS, now=now, max_age=0, timeout=60).to_arrow()
         assert_same(served, training_set(view, engine, now), meanings)
-        client.drop("view", view.name)
+        client.drop("view", view.name, accept=KINDS)
 
 
 def test_encoders_agree(client, stored, engine, seed):
@@ -218,6 +226,7 @@ def test_a_sum_of_decimals_is_exact_up_to_38_digits_and_null_beyond(define, join
         [5 * 10**37, 5 * 10**37, -1],
         [10**25, 1 - 10**25],
         [DIGITS_MAX] * 4,
+        [DIGITS_MAX] * 4 + [-DIGITS_MAX] * 4 + [7],
     ]
     terms += [[-term for term in one] for one in terms]
     aggregates = [Aggregate(function, function, of="x", window="1d") for function in ("sum", "mean")]
@@ -230,6 +239,32 @@ def test_a_sum_of_decimals_is_exact_up_to_38_digits_and_null_beyond(define, join
     assert served["sum"].to_pylist()[: len(terms)] == expected
     trained = training_set(view, joiner.spark, datetime.now(UTC))
     assert_same(served, trained, {"sum": "sum", "mean": "mean"}, ["mean"])
+
+
+def test_decimals_are_compared_exactly_and_floats_return_from_an_overflow(define, joiner):
+    filters = {
+        "x > 100": lambda x, y, n: x > 100,
+        "x IN (100.000000000000000001, -1e2)": lambda x, y, n: x in (Decimal("100.000000000000000001"), -100),
+        "x >= -99.9999999999999999995": lambda x, y, n: x >= Decimal("-99.9999999999999999995"),
+        "NOT x <= y": lambda x, y, n: x > y,
+        "n = x": lambda x, y, n: n == x,
+    }
+    aggregates = [Aggregate(f"a{at}", "count", window="1d", filter=text) for at, text in enumerate(filters)]
+    aggregates.append(Aggregate("sum", "sum", of="f", window="1d"))
+    types = {"x": "Decimal128(18)", "y": "Decimal128(2)", "n": "Int64", "f": "Float64"}
+    group, view = define(types, aggregates=aggregates, event_time="at", history=True)
+    events = [(Decimal(f"{n * 10**18 + off}e-18"), Decimal(n), n) for n in (-100, 0, 100) for off in (-1, 0, 1)]
+    at, terms = datetime.now(UTC) - timedelta(hours=1), [2.0**1023] * 3 + [-(2.0**1023)] * 2
+    rows = [
+        {"id": key, "at": at, "x": x, "y": y, "n": n, "f": f} for key, (x, y, n) in enumerate(events) for f in terms
+    ]
+    group.write(pa.Table.from_pylist(rows), name="events")
+    served = view.get(KEYS, max_age=0, timeout=60).to_arrow()
+    for aggregate, (text, holds) in zip(aggregates, filters.items(), strict=False):
+        assert served[aggregate.name].to_pylist()[: len(events)] == [len(terms) * holds(*one) for one in events], text
+    assert served["sum"][0].as_py() == 2.0**1023
+    trained = training_set(view, joiner.spark, datetime.now(UTC))
+    assert_same(served, trained, {one.name: one.filter for one in aggregates})
 
 
 def test_every_type_aggregate_and_encoder_is_covered():

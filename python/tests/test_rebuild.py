@@ -71,7 +71,7 @@ def test_an_aggregate_and_an_event_id_are_added_and_rolled_back(client, define):
     assert client.training_set(name).to_arrow()["events"].to_pylist() == [3]
     client.drop_training_set(name)
 
-    command(client, "drop", "view", new.name)
+    command(client, "drop", "view", new.name, "--yes")
     command(client, "rollback", group.name, "--yes")
     assert (read(view), train(view, NOW - timedelta(39), now())) == (3, [1, 3])
 

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import stoa
+from stoa._consequences import KINDS
 from stoa._program import PROGRAM
 from support import variables
 
@@ -77,12 +78,12 @@ def command(client, *arguments):
 def test_history_changes_only_when_it_is_given(admin, team):
     assert (team.history()["from_creation"], team.history()["retention_us"]) == (True, None)
     silent = replace(team.group, history=None, description="changed")
-    admin.apply(team.project, silent, team.plain, team.all, delete=True)
+    admin.apply(team.project, silent, team.plain, team.all, delete=True, accept=KINDS)
     assert team.history()
 
     kept = replace(silent, history=timedelta(days=400))
     assert "-history: true\n  +history: 400d" in str(admin.plan(kept))
-    admin.apply(kept, delete=True)
+    admin.apply(kept, delete=True, accept=KINDS)
     assert (team.history()["from_creation"], team.history()["retention_us"]) == (True, 400 * 86_400 * 10**6)
     assert "kept for 400d" in command(admin, "describe", kept.full_name)
     command(admin, "export", "files", f"--only={team.name}")
@@ -187,7 +188,7 @@ def test_training_sets_are_listed_and_go_with_their_view(admin, team):
     listed = json.loads(command(admin, "list", team.name, "--kind=training-set", "--json"))
     assert [(one["name"], one["created_by"]) for one in listed] == [(f"{team.name}/b", "admin")]
 
-    admin.drop("view", team.plain.full_name)
+    admin.drop("view", team.plain.full_name, accept=KINDS)
     admin.apply(team.plain)
     assert native(admin).training_sets(team.plain.full_name) == []
     [export] = [one for one in native(admin).training_exports() if one["view"] == team.plain.full_name]
@@ -202,7 +203,7 @@ def test_a_restore_brings_back_the_setting_and_the_records(admin, team):
     native(admin).report_history(team.id, REPORT)
     before = native(admin).training_sets(team.plain.full_name)
     command(admin, "backup", "saved", f"--project={team.name}")
-    admin.apply(team.project, delete=True)
+    admin.apply(team.project, delete=True, accept=KINDS)
     assert not team.history()
 
     command(admin, "restore", "saved")

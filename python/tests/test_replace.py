@@ -6,6 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 import stoa
@@ -71,6 +73,25 @@ def test_the_group_becomes_exactly_the_input(define):
     assert "would replace 2 live rows with 3" in command(group, "load", *files, "--dry-run").output
     assert load(group, *files)["replaced"] == {"rows_before": 2, "rows_after": 3}
     assert read(view, 1, 5, 6, 7) == [None, 5, 6, 7]
+
+
+@pytest.mark.parametrize("as_file", [False, True])
+def test_a_replacement_clears_a_feature_only_once_that_is_accepted(define, as_file):
+    group, view = define({"x": "Int8", "limit": "Int8", "unwritten": "Int8"})
+
+    def replace_with(columns, **options):
+        pq.write_table(rows := pa.table({"id": [1, 2], "x": [7, 8]} | columns), "rows.parquet")
+        return group.write("rows.parquet" if as_file else rows, replace=True, **options)
+
+    replace_with({"limit": [5, None]})
+    for columns, options in (({}, {"dry_run": True}), ({}, {"accept": "delete-rows"}), ({"limit": pa.nulls(2)}, {})):
+        with pytest.raises(stoa.Unaccepted, match="no values for limit") as refusal:
+            replace_with(columns, **options)
+        assert [(one.kind, one.count) for one in refusal.value.consequences] == [("clear-features", 1)]
+    assert view.get([1], max_age=0).to_dict()["limit"] == [5]
+    assert not group._link.connection().generations(group.name)["staged"]
+    replace_with({}, accept=refusal.value.accept)
+    assert view.get([1], max_age=0).to_dict()["limit"] == [None]
 
 
 def test_a_refused_replacement_changes_nothing(define):

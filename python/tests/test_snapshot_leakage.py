@@ -1,8 +1,13 @@
-"""Snapshots that are dated by the start of their period get a warning, and its delay removes the leak."""
+"""Snapshots that are dated by the start of their period are refused, and the printed delay removes the leak."""
+
+import ast
+import random
+import re
 
 import pandas as pd
 import pytest
 
+import stoa
 from offline_support import append, create_table, definition_of
 from training_support import Joiner, pins_of, view_of
 
@@ -40,16 +45,16 @@ def snapshots(here, times_of, arrival=lambda _: None, keeps=lambda key, at: True
     return view_of(table), pins_of(table), labels
 
 
-def check_warning_and_remedy(joiner, tables, delay):
+def check_leak_and_remedy(joiner, tables, delay):
     assert joiner(*tables, strictly_before=True)["bought"].to_pylist() == [1] * len(KEYS)
-    [warning] = joiner.report._warnings()
-    assert warning.startswith("possible label leakage in bought") and warning.endswith(f"at least {delay}")
+    [leak] = joiner.leaks
+    assert leak.startswith("possible label leakage in bought") and leak.endswith(f"={delay}) or more")
     assert 1 not in joiner(*tables, delay=delay)["bought"].to_pylist()
-    assert joiner.report._warnings() == []
+    assert joiner.leaks == []
 
 
 def test_daily_snapshots(joiner, here):
-    check_warning_and_remedy(joiner, snapshots(here, lambda _: DAYS), "1d")
+    check_leak_and_remedy(joiner, snapshots(here, lambda _: DAYS), "1d")
 
 
 @pytest.mark.parametrize(
@@ -73,26 +78,26 @@ def test_daily_snapshots(joiner, here):
 )
 def test_other_periods_and_time_zones(here, times, delay):
     times = starts(*times)
-    check_warning_and_remedy(Joiner(None), snapshots(here, lambda _: times), delay)
+    check_leak_and_remedy(Joiner(None), snapshots(here, lambda _: times), delay)
 
 
 def test_each_key_at_its_own_midnight(here):
-    check_warning_and_remedy(Joiner(None), snapshots(here, lambda key: [day + key % 9 * HOUR for day in DAYS]), "1d")
+    check_leak_and_remedy(Joiner(None), snapshots(here, lambda key: [day + key % 9 * HOUR for day in DAYS]), "1d")
 
 
 @pytest.mark.parametrize(("every", "delay"), [("D", "1d"), ("h", "1h")])
 def test_only_periods_with_a_purchase_have_a_row(here, every, delay):
     times = starts("2024-01-01", every, "Asia/Tokyo")
     tables = snapshots(here, lambda _: times, keeps=lambda key, at: at == 1 + key % 4)
-    check_warning_and_remedy(Joiner(None), tables, delay)
+    check_leak_and_remedy(Joiner(None), tables, delay)
 
 
 @pytest.mark.parametrize("hours", [22, 26])
 def test_rows_that_arrive_around_the_end_of_their_day(here, hours):
-    check_warning_and_remedy(Joiner(None), snapshots(here, lambda _: DAYS, lambda day: day + hours * HOUR), "1d")
+    check_leak_and_remedy(Joiner(None), snapshots(here, lambda _: DAYS, lambda day: day + hours * HOUR), "1d")
 
 
-def test_a_shorter_delay_still_warns(here):
+def test_a_shorter_delay_still_leaks(here):
     joiner, months = Joiner(None), starts("2024-01-01", "MS")
     joiner(*snapshots(here, lambda _: months), delay="1d")
     assert joiner.report.rounded_times == {"bought": "31d"}
@@ -111,7 +116,7 @@ def test_a_shorter_delay_still_warns(here):
 def test_honest_snapshots_are_quiet(here, times, arrival):
     joiner = Joiner(None)
     joiner(*snapshots(here, lambda _: times, arrival))
-    assert joiner.report._warnings() == []
+    assert joiner.leaks == []
 
 
 @pytest.mark.parametrize("strictly_before", [False, True])
@@ -120,16 +125,60 @@ def test_labels_at_the_times_of_the_snapshots_are_quiet(here, times, strictly_be
     joiner, times = Joiner(None), starts(*times)
     view, pins, labels = snapshots(here, lambda _: times)
     joiner(view, pins, labels | {"t": [times[2 + key % 2] for key in KEYS]}, strictly_before=strictly_before)
-    assert joiner.report._warnings() == []
+    assert joiner.leaks == []
+
+
+def leaks_in(joiner, here, rows, labels):
+    """`rows` are backfilled, as (key, time, features). `labels` are (key, time)."""
+    table = create_table(here, definition_of(dict.fromkeys(rows[0][2], "Int64")))
+    append(table, [{"id": key, "_event_time": time, "_arrival_time": None} | values for key, time, values in rows])
+    joiner(view_of(table), pins_of(table), {"id": [key for key, _ in labels], "t": [time for _, time in labels]})
+    return bool(joiner.leaks)
+
+
+@pytest.mark.parametrize(
+    ("features", "leaks"),
+    [
+        pytest.param(lambda days: {"total": int(days > 0), "noise": random.getrandbits(9)}, False, id="at midnight"),
+        pytest.param(lambda days: {"age": 30}, False, id="static"),
+        pytest.param(lambda days: {"total": int(days >= 0), "shipped": int(days > 0)}, True, id="also the next day"),
+        pytest.param(lambda days: {"noise": random.getrandbits(9)}, True, id="no evidence"),
+    ],
+)
+def test_backfilled_snapshots_are_judged_by_the_row_that_a_label_changes(joiner, here, features, leaks):
+    """`features` takes the days from the key's purchase to the row."""
+    rows = [(key, day, features(at - 1 - key % 4)) for key in KEYS for at, day in enumerate(DAYS)]
+    assert leaks_in(joiner, here, rows, list(enumerate(purchases(DAYS)))) == leaks
+
+
+@pytest.mark.parametrize(
+    ("own_events", "has_schedule", "leaks"),
+    [(0, False, False), (150, False, True), (0, True, True)],
+    ids=["effective dates", "a few labels have their own rows", "label times that say nothing"],
+)
+def test_rare_rows_leak_only_if_more_labels_meet_them_than_chance_explains(here, own_events, has_schedule, leaks):
+    chance, day = random.Random(1), 24 * HOUR
+    rows = [(key, DAYS[0] + at * day, {"price": at}) for key in KEYS for at in (0, *chance.sample(range(1, 99), 5))]
+
+    def within(start):
+        return start + (9 * HOUR if has_schedule else chance.randrange(1, 86_400) * HOUR / 3600)
+
+    labels = [(chance.choice(KEYS), within(DAYS[0] + chance.randrange(99) * day)) for _ in range(2000)]
+    labels += [(key, within(time)) for key, time, _ in chance.sample(rows, own_events)]
+    assert leaks_in(Joiner(None), here, rows, labels) == leaks
 
 
 @pytest.mark.parametrize("online", [True, pytest.param(False, marks=pytest.mark.full)])
-def test_a_loaded_table_of_dates_warns_the_caller(define, online):
+def test_a_loaded_table_of_dates_is_refused_until_the_caller_chooses(define, online):
     group, view = define({"bought": "Int8"}, event_time="day", history=True, online=online)
     group.write(
         [{"id": key, "day": DAYS[at].date(), "bought": int(at == 1 + key % 4)} for key in KEYS for at in range(6)]
     )
     labels = pd.DataFrame({"id": KEYS, "t": purchases(DAYS)})
-    with pytest.warns(UserWarning, match="leakage in bought: .* snapshot .* at least 1d"):
-        assert view.training_set(labels, "t").to_pandas()["bought"].sum() == len(KEYS)
-    assert view.training_set(labels, "t", delay="1d", wait=False).to_pandas()["bought"].sum() == 0
+    with pytest.raises(stoa.Unaccepted, match="leakage in bought: .* snapshot") as refusal:
+        view.training_set(labels, "t")
+    assert [(one.kind, one.subject) for one in refusal.value.consequences] == [("label-leak", f"group {group.name}")]
+    delay = ast.literal_eval(re.search("delay=({.*?})", str(refusal.value))[1])
+    assert view.training_set(labels, "t", delay=delay, wait=False).to_pandas()["bought"].sum() == 0
+    accepted = view.training_set(labels, "t", accept="label-leak", wait=False)
+    assert accepted.to_pandas()["bought"].sum() == len(KEYS) and "rounded down to 1d: bought" in repr(accepted)

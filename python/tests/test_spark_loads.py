@@ -4,6 +4,7 @@ import json
 import time
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from functools import partial
 from pathlib import Path
 
 import pyarrow as pa
@@ -15,6 +16,7 @@ from spark_faults import fail_part_1, inject, retries_and_twins, split_into_part
 from stoa.offline._tables.storage import Storage
 from stoa.offline._tables.table import Table
 from support import command
+from test_concurrent_loads import at_once
 
 pytestmark = pytest.mark.full
 
@@ -153,7 +155,7 @@ def test_a_backfill_commits_one_attempt_of_each_task(define, frame, monkeypatch)
     assert sorted(all_rows(table)["x"].to_pylist()) == list(range(1000))
     assert {one.path for one in table.storage.list() if "=" in one.path} == {file.path for file in table.files}
     assert not stored(group)
-    trained = view.training_set(rows.withColumnRenamed("x", "label"), time="at")
+    trained = view.training_set(rows.withColumnRenamed("x", "label"), time="at", accept="label-leak")
     assert trained.where("x = label").count() == 1000
 
 
@@ -167,6 +169,19 @@ def test_an_offline_only_group_is_written_and_replaced(define, frame):
     assert newest() == [1, 1, 1]
     group.write(frame(2, "id", "2 AS x"), replace=True)
     assert newest() == [2, 2, None]
+
+
+@pytest.mark.parametrize("more", [{}, {"history": True, "online": False}], ids=["online", "offline-only"])
+def test_runs_of_one_load_count_once_together_and_in_turn(define, frame, more):
+    total = stoa.Aggregate("total", "sum", of="x", window="1d")
+    group, view = define({"x": "Int64"}, aggregates=[total], **more)
+    rows = frame(200, "id % 100 AS id", "1 AS x")
+    at_once(*[partial(group.write, rows)] * 2)
+    assert group.write(rows).loaded_before
+    if more:
+        assert len(all_rows(Table(Storage(group.history.location)))) == 200
+    else:
+        assert view.get(range(100), max_age=0, timeout=60).to_dict()["total"] == [2] * 100
 
 
 def test_a_replacement_beyond_the_memory_quota_is_estimated_and_discarded(client, frame):

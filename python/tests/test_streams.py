@@ -14,6 +14,7 @@ import pytest
 
 import stoa
 from stoa import _arrow
+from stoa._consequences import KINDS
 from support import Define, command, eventually, frozen
 from test_reads import VALUES
 
@@ -125,7 +126,7 @@ def test_errors_have_their_types(client: stoa.Client, define: Define, many: stoa
     with pytest.raises(stoa.StoaError, match="closed"):
         next(scan)
     opened = client.group(group)
-    client.drop("group", opened.name)
+    client.drop("group", opened.name, accept=KINDS)
 
     def is_gone() -> bool:
         try:

@@ -9,6 +9,7 @@ import pytest
 from deltalake import DeltaTable, write_deltalake
 
 import stoa
+from stoa._consequences import KINDS
 from stoa.errors import BadRows, InvalidInput
 from support import eventually, table_problems
 
@@ -46,7 +47,7 @@ def redefine(client):
     def apply(features, **options):
         features = [stoa.Feature(*feature) for feature in features.items()]
         group = stoa.FeatureGroup(entity.name, project="p", entity=entity, features=features)
-        client.apply(entity, replace(group, **options))
+        client.apply(entity, replace(group, **options), accept=KINDS)
         return client.group(group)
 
     return apply

@@ -18,7 +18,8 @@ pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 KEYS = range(12)
 # Column a is never dropped, and has a check. Values above 127 do not fit b. The feature group starts without d.
 TYPES = {"a": "Int64", "b": "Int8", "c": "Int64", "d": "Int64"}
-MODES = {"replace": {"replace": True, "max_shrink": 1}, "changes": {"changes": True}, "offline": {"changes": True}}
+MODES = {"replace": {"replace": True}, "changes": {"changes": True}, "offline": {"changes": True}}
+MODES = {mode: options | {"accept": ["delete-rows", "clear-features"]} for mode, options in MODES.items()}
 
 
 def now():

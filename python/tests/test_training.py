@@ -140,7 +140,7 @@ def test_a_named_set_keeps_its_rows(client, shop):
 def test_a_named_set_warns_after_an_erasure_and_refuses_after_retention(client, define):
     group, view = define({"x": "Int16"}, {"trained": "Int64"}, event_time="at", history=True)
     group.history.backfill({"trained": [1, 2, 2], "at": [day(5), day(2), day(3)], "x": [15, 22, 23]})
-    view.training_set({"trained": [2], "t": day(2)}, "t", name="early")
+    view.training_set({"trained": [2], "t": day(2)}, "t", name="early", accept="label-leak")
     view.training_set({"trained": [1, 2], "t": day(9)}, "t", name="late")
 
     apply_retention(table_of(group), 0, int(day(4).timestamp()) * 10**6)

@@ -1,9 +1,11 @@
-"""The options that limit which events a label sees, and the warnings about leakage and nulls."""
+"""The options that limit which events a label sees, the refusal of leaks, and the warnings about nulls."""
 
 import json
 import subprocess
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
 
 import pandas as pd
 import pyarrow.parquet as pq
@@ -42,20 +44,54 @@ def purchases(define):
     return group, view, events.rename(columns={"item": "bought"})
 
 
-def test_a_label_that_sees_its_own_event_is_reported_and_both_remedies_work(purchases):
+def test_aggregates_leave_out_the_events_at_the_time_of_a_label(client, purchases):
     group, view, labels = purchases
-    with pytest.warns(UserWarning, match="leakage in item, recent: 4 of 4 labels .* strictly_before=True") as caught:
-        leaky = view.training_set(labels, "at")
-    assert [one.filename for one in caught] == [__file__]
-    assert values(leaky, "recent") == [[1], [2, 1], [3, 2, 1], [4, 3, 2]]
-    assert "4 (100.0%) with an event at the label's own time: item, recent" in str(leaky.report)
 
     def recent(labels, **options):
         return values(view.training_set(labels, "at", wait=False, **options), "recent")
 
-    assert recent(labels, strictly_before=True) == recent(labels, delay="1d") == [None, [1], [2, 1], [3, 2]]
+    before = [None, [1], [2, 1], [3, 2]]
+    assert recent(labels) == recent(labels, strictly_before=True) == recent(labels, delay="1d") == before
     assert recent(labels, strictly_before=True, delay={group: timedelta(days=1)}) == [None, None, [1], [2]]
     assert recent({"id": [1], "at": day(5)}) == [[4, 3]]
+    assert values(view.scoring_set(day(3), wait=False), "recent") == [[2, 1]]
+
+    assert recent(labels, name="before") == recent(labels, name="before") == before
+    assert values(client.training_set("before"), "recent") == before
+    recipe = json.loads(named.find(client._link, "before").storage.read("recipe.json"))
+    assert (recipe["format"], recipe["visibility"]["delays_us"]) == (2, {group.name: 1})
+
+
+def test_a_set_that_an_earlier_release_saved_keeps_its_own_events_and_warns(client, purchases, monkeypatch):
+    _, view, labels = purchases
+    with monkeypatch.context() as earlier:
+        earlier.setattr(Visibility, "before_own_events", lambda self, _: self)
+        view.training_set(labels, "at", name="earlier", accept="label-leak", wait=False)
+    storage = named.find(client._link, "earlier").storage
+    recipe = json.loads(storage.read("recipe.json"))
+    del recipe["view"]["accepts_leaks"], recipe["view"]["missing_values"]
+    assert recipe["format"] == 1
+    storage.write("recipe.json", json.dumps(recipe).encode())
+    for again in (partial(client.training_set, "earlier"), partial(view.training_set, labels, "at", name="earlier")):
+        with pytest.warns(UserWarning, match="leakage in item, recent: 4 of 4 labels .* keeps its rows") as caught:
+            assert values(again(), "recent") == [[1], [2, 1], [3, 2, 1], [4, 3, 2]]
+        assert [one.filename for one in caught] == [__file__]
+
+
+def test_own_rows_are_refused_before_anything_is_saved_and_an_accepted_set_reproduces(client, define):
+    group, view = define({"x": "Int64"}, event_time="at", history=True)
+    group.history.backfill({"id": [1, 1], "at": [day(1), day(2)], "x": [1, 2]})
+    train = partial(view.training_set, {"id": [1], "at": [day(2)]}, "at", wait=False)
+    with pytest.raises(stoa.Unaccepted, match=r"(?s)1 of 1 labels .* strictly_before=True.*label-leak"):
+        train(name="accepted")
+    assert not client.training_sets(view.name)
+    assert values(train(strictly_before=True), "x") == [1]
+    for training in (
+        train(name="accepted", accept="label-leak"),
+        train(name="accepted"),
+        client.training_set("accepted"),
+    ):
+        assert values(training, "x") == [2] and "1 (100.0%) with an event at the label's own time" in repr(training)
 
 
 def test_a_named_set_keeps_its_options_and_an_older_package_refuses_it(client, purchases, monkeypatch):
@@ -67,7 +103,7 @@ def test_a_named_set_keeps_its_options_and_an_older_package_refuses_it(client, p
     for options in ({"delay": "1d"}, {"strictly_before": True}, {"strictly_before": True, "current_values": [group]}):
         with pytest.raises(stoa.Conflict, match=f"strictly_before=True, delay={{'{group.name}': '1d'}}"):
             view.training_set(labels, "at", name="delayed", **options)
-    view.training_set({"id": [1], "at": day(5)}, "at", name="undelayed", delay="0s", wait=False)
+    view.training_set({"id": [1], "at": day(5)}, "at", name="undelayed", delay="0s", as_served=True, wait=False)
     assert "visibility" not in json.loads(named.find(client._link, "undelayed").storage.read("recipe.json"))
 
     monkeypatch.setattr(named, "FORMAT", 1)
@@ -92,23 +128,23 @@ def test_a_group_without_event_times_warns_and_can_give_its_current_values(clien
     assert values(view.training_set(labels, "at", current_values=[group.name], name="static"), "age") == current
 
 
-def test_current_values_warn_about_a_group_that_is_refreshed(define):
+def test_current_values_are_refused_for_a_group_that_is_refreshed(define):
     group, view = define({"score": "Int64"}, history=True)
     group.history.backfill({"id": [1], "score": [1]}, at=day(1))
     group.write({"id": [1], "score": [2]})
     labels = {"id": [1], "t": day(2)}
     for current in (True, [group]):
-        with pytest.warns(UserWarning, match=f"current_values applies to {group.name}.*leave it out"):
-            assert values(view.training_set(labels, "t", current_values=current), "score") == [2]
+        with pytest.raises(stoa.Unaccepted, match=f"current_values applies to {group.name}.*leave it out"):
+            view.training_set(labels, "t", current_values=current)
     assert values(view.training_set(labels, "t", wait=False), "score") == [1]
 
 
-def test_current_values_warn_about_later_events_of_aggregates(define):
+def test_current_values_are_refused_with_later_events_of_aggregates(define):
     count = stoa.Aggregate("n", "count", window="lifetime")
     group, view = define({"x": "Int8"}, aggregates=[count], event_time="at", history=True)
     group.history.backfill({"id": [1, 1], "at": [day(1), day(3)], "x": [1, 1]})
     labels = {"id": [1], "at": day(2)}
-    with pytest.warns(UserWarning, match=f"x, n: current_values applies to {group.name}"):
+    with pytest.raises(stoa.Unaccepted, match=f"x, n: current_values applies to {group.name}"):
         view.training_set(labels, "at", current_values=[group], strictly_before=True)
     view.training_set({"id": [1], "at": day(5)}, "at", current_values=[group], wait=False)
 
@@ -147,10 +183,10 @@ def test_event_times_that_are_coarser_than_the_labels_are_reported(define, joine
     definition, pins = view._open().definition(), pins_of(Table(Storage(group.history.location)))
     labels = {"id": KEYS, "t": [one + after for one in rounded]}
     assert joiner(definition, pins, labels, strictly_before=True)["n"].to_pylist() == [2] * 40
-    [warning] = joiner.report._warnings()
-    assert "leakage in x, n" in warning and warning.endswith(f"at least {unit}")
+    [leak] = joiner.leaks
+    assert "leakage in x, n" in leak and leak.endswith(f"={unit}) or more")
     assert joiner(definition, pins, labels, delay=unit)["n"].to_pylist() == [1] * 40
-    assert joiner.report._warnings() == []
+    assert joiner.leaks == []
 
 
 def test_milliseconds_are_reported_for_few_labels_and_among_precise_events(define, joiner):
@@ -161,12 +197,12 @@ def test_milliseconds_are_reported_for_few_labels_and_among_precise_events(defin
     definition, pins = view._open().definition(), pins_of(Table(Storage(group.history.location)))
     labels = pd.DataFrame({"id": KEYS, "t": [precise] + [day(3)] * 39})
     assert joiner(definition, pins, labels[:3], strictly_before=True)["n"].to_pylist() == [1, 1, 1]
-    [warning] = joiner.report._warnings()
-    assert "leakage in x, n" in warning and warning.endswith("at least 1ms")
+    [leak] = joiner.leaks
+    assert "leakage in x, n" in leak and leak.endswith("=1ms) or more")
     assert joiner(definition, pins, labels[:3], delay="1ms")["n"].to_pylist() == [None, 1, 1]
-    assert joiner.report._warnings() == []
+    assert joiner.leaks == []
     joiner(definition, pins, labels, strictly_before=True)
-    assert joiner.report._warnings() == [], "one label of 40 may be a coincidence"
+    assert joiner.leaks == [], "one label of 40 may be a coincidence"
 
 
 @pytest.mark.parametrize(
@@ -199,8 +235,8 @@ def test_a_replacing_load_is_delayed_like_an_event(define):
     labels = {"id": [0, 1, 0, 1], "t": times([at_us - 1, at_us - 1, at_us, at_us])}
     assert values(view.training_set(labels, "t", delay="1h", as_served=True), "x") == [1, 1, 2, None]
     assert values(view.training_set(labels, "t", delay="1h"), "x")[1:] == [1, 2, None]
-    with pytest.warns(UserWarning, match="has changed since"):
-        assert values(view.training_set({"id": [0, 1], "t": day(1)}, "t", current_values=True), "x") == [2, None]
+    current = view.training_set({"id": [0, 1], "t": day(1)}, "t", current_values=True, accept="label-leak")
+    assert (values(current, "x"), current.report.changed) == ([2, None], {"x": group.name})
     with pytest.warns(UserWarning, match="a replacing load, rollback or restore had removed these keys"):
         view.training_set({"id": KEYS, "t": times([at_us] * 40)}, "t")
 
@@ -229,10 +265,17 @@ def test_the_command_takes_the_options(client, purchases, define, here, monkeypa
     profiles, static = define({"age": "Int64"}, history=True)
     profiles.write({"id": [1], "age": [30]})
     assert run("age", "--current-values", static.name) == [30] * 4
+    profiles.write({"id": [1], "age": [31]})
+    Path("set.parquet").unlink()
+    with pytest.raises(subprocess.CalledProcessError):
+        run("age", "--current-values", static.name)
+    assert "--accept label-leak" in capfd.readouterr().err and not Path("set.parquet").exists()
+    assert run("age", "--current-values", "--accept", "label-leak", static.name) == [31] * 4
+    assert run("item", view.name) == [None, 1, 2, 3]
 
     monkeypatch.setenv("STOA_PYTHON", python_with_older_package(here))
     with pytest.raises(subprocess.CalledProcessError):
-        run("item", "--strictly-before", view.name)
+        run("item", view.name)
     assert "has an older one" in capfd.readouterr().err
 
 
@@ -279,7 +322,7 @@ def write(at, **more):
         ([write(49, x=1), write(90, y=1)], {}, "older than the ttl"),
         ([write(80, x=1), write(90, _deleted=True)], {}, "had been deleted"),
         ([write(90, x=1)], {"delay": "11us"}, "the delay of p/g@1 excludes"),
-        ([write(100, x=1)], {"strictly_before": True}, "strictly_before excludes"),
+        ([write(100, x=1)], {"strictly_before": True}, "is at the label's own time"),
         ([write(90, x=1, _arrival_time=101)], {"as_served": True}, "train without as_served"),
     ],
 )

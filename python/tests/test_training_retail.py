@@ -34,7 +34,7 @@ def retail(define):
     )
     group.history.backfill(events[: len(events) // 2])
     group.write(events[len(events) // 2 :])
-    return events, labels, view.training_set(labels, "at").to_pandas()
+    return events, labels, view.training_set(labels, "at", accept="label-leak").to_pandas()
 
 
 def test_it_equals_merge_asof(retail):

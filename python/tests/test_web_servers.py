@@ -9,6 +9,7 @@ import pandas as pd
 import pytest
 
 import stoa
+from stoa._consequences import KINDS
 from support import frozen, process_of, variables
 
 TYPES = {"x": "Float32", "n": "Int64", "tags": "Array<String>", "v": "FixedArray<Float32, 2>"}
@@ -38,7 +39,7 @@ def test_the_timeout_covers_reconnecting(client, define):
 def test_a_view_that_is_gone_is_not_taken_for_unavailable(client, define):
     _, view = define({"x": "Int8"})
     copy = pickle.loads(pickle.dumps(view))
-    client.drop("view", view.name)
+    client.drop("view", view.name, accept=KINDS)
     with pytest.raises(stoa.NotFound):
         copy.get([1], timeout=60, partial=True)
     with pytest.raises(stoa.NotFound):

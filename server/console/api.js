@@ -10,10 +10,12 @@ const DEADLINE_MS = 20_000;
 export const PREVIEW = { "Stoa-Preview": "true" };
 
 export class Problem extends Error {
-  /** @param {number} status 0 if nothing was answered. @param {string} detail */
-  constructor(status, detail) {
+  /** @param {number} status 0 if nothing was answered. @param {string} detail
+   * @param {Consequence[]} [consequences] Those that must be accepted. */
+  constructor(status, detail, consequences = []) {
     super(detail);
     this.status = status;
+    this.consequences = consequences;
   }
 }
 
@@ -29,7 +31,7 @@ export async function send(path, init = {}) {
   });
   if (answer.ok) return answer;
   const told = await answer.json().catch(() => ({}));
-  throw new Problem(answer.status, told.detail ?? `The request failed with status ${answer.status}.`);
+  throw new Problem(answer.status, told.detail ?? `The request failed with status ${answer.status}.`, told.consequences);
 }
 
 /** @param {string} path @param {RequestInit} [init] */

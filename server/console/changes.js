@@ -1,8 +1,8 @@
 // Forms for common changes to feature groups, views and features.
 
-import { ask, exported, ownedProjects, query } from "./api.js";
+import { ask, exported, ownedProjects } from "./api.js";
 import { h } from "./dom.js";
-import { count, span } from "./format.js";
+import { count } from "./format.js";
 import { action, area, field, form, NAME } from "./forms.js";
 import { configureHistory } from "./history.js";
 import { later } from "./loading.js";
@@ -16,8 +16,6 @@ const TYPES = "Float32 Float64 Int8 Int16 Int32 Int64 Bool String Decimal128(2) 
   " ",
 );
 
-/** The most readers or training sets in one warning. The rest are counted. */
-const NAMED_MAX = 10;
 
 /** @typedef {{kind: Kind, name: string}} Which */
 
@@ -129,31 +127,6 @@ async function drop({ kind, name }) {
     kind === "group"
       ? `This deletes the feature group and ${await storedRows(name)}. It cannot be undone.`
       : "This deletes the view. The rows of its feature groups are kept.";
-  const [yaml, affected] = await Promise.all([exported({ kind, name }), dependents({ kind, name })]);
-  return [
-    affected.map((text) => text && h("p", "notice troubled", text)),
-    removal({ name, warning, yaml, path: `${kind}s/${name}`, next: `#/project/${name.split("/")[0]}` }),
-  ];
-}
-
-/** Warnings about the readers that a drop would break, and the training sets that it would delete. @param {Which} which */
-async function dependents({ kind, name }) {
-  /** @type {[Facts | null, Gathered & {training_sets: TrainingSet[]} | null]} */
-  const [facts, sets] = await Promise.all([
-    ask(`${kind}s/${name}/facts`).catch(() => null),
-    kind === "view" ? ask(`training-sets?${query({ view: name })}`).catch(() => null) : { training_sets: [] },
-  ]);
-  // A feature group is dropped after its views, whose own drops have named their readers.
-  const readers = (facts?.readers ?? [])
-    .filter(({ view }) => kind === "view" || !view)
-    .toSorted((a, b) => a.idle_us - b.idle_us)
-    .map(({ who, idle_us }) => `${who || "callers that you may not see"} (${span(idle_us)} ago)`);
-  const names = sets?.training_sets.map((set) => set.name) ?? [];
-  const list = (/** @type {string[]} */ all) =>
-    all.slice(0, NAMED_MAX).join(", ") + (all.length > NAMED_MAX ? ` and ${all.length - NAMED_MAX} more` : "");
-  return [
-    readers.length > 0 && `It was read by ${list(readers)}.`,
-    names.length > 0 && `Its training sets are deleted with it: ${list(names)}.`,
-    (!facts?.complete || !sets || sets.unreachable_clusters) && "Its readers and training sets could not all be checked.",
-  ];
+  const yaml = await exported({ kind, name });
+  return removal({ name, warning, yaml, path: `${kind}s/${name}`, next: `#/project/${name.split("/")[0]}` });
 }

@@ -29,6 +29,24 @@ export async function sendChange(path, init) {
   warning.scrollIntoView({ block: "center" });
 }
 
+/** Sends a change. If it is refused for its consequences, returns them with a button that accepts their kinds.
+ * @param {string} path @param {RequestInit} init @param {() => void} done @param {string[]} [accepted]
+ * @returns {Promise<Child | void>} */
+async function sendOnceAccepted(path, init, done, accepted = []) {
+  try {
+    await sendChange(accepted.length ? `${path}?accept=${accepted.join(",")}` : path, init);
+  } catch (error) {
+    if (!(error instanceof Problem && error.consequences.length)) throw error;
+    const kinds = [...accepted, ...error.consequences.map(({ kind }) => kind)];
+    return [
+      h("h3", "", "Nothing was changed yet"),
+      error.consequences.map(({ subject, message }) => h("p", "notice troubled", `${subject}: ${message}`)),
+      form(null, "Accept these consequences", () => sendOnceAccepted(path, init, done, kinds)),
+    ];
+  }
+  done();
+}
+
 /** @param {string} yaml @param {string} [next] The page to show afterwards. */
 export async function review(yaml, next) {
   const answer = await send("definitions/plan", { method: "POST", body: yaml });
@@ -36,11 +54,12 @@ export async function review(yaml, next) {
   const plan = await answer.json();
   const warnings = (plan.warnings ?? []).map((text) => h("p", "notice troubled", prose(`Warning: ${text}`)));
   if (!plan.changes.length) return [empty("No changes", "The catalog already matches these definitions."), warnings];
-  async function apply() {
+  function apply() {
     const headers = { "If-Match": answer.headers.get("ETag") ?? "" };
-    await sendChange("definitions/apply", { method: "POST", body: yaml, headers });
-    toast(`Applied ${count(plan.changes.length, "change")}`);
-    refresh(next);
+    return sendOnceAccepted("definitions/apply", { method: "POST", body: yaml, headers }, () => {
+      toast(`Applied ${count(plan.changes.length, "change")}`);
+      refresh(next);
+    });
   }
   return [
     h("h3", "", "YAML to apply"),
@@ -71,9 +90,10 @@ export function removal({ name, yaml, path, warning, next }) {
   /** @param {Record<string, string>} values */
   async function drop({ typed }) {
     if (typed.trim() !== name) throw new Error(`The name does not match ${name}. Nothing was dropped.`);
-    await sendChange(path, { method: "DELETE" });
-    toast("Dropped");
-    refresh(next);
+    return sendOnceAccepted(path, { method: "DELETE" }, () => {
+      toast("Dropped");
+      refresh(next);
+    });
   }
   return [
     note(warning),
@@ -87,6 +107,6 @@ function difference(text) {
   const lines = text
     .trimEnd()
     .split("\n")
-    .map((line) => h("span", { "+": "serves", "-": "down" }[line.trimStart()[0]], `${line}\n`));
+    .map((line) => h("span", { "+": "serves", "-": "down", "!": "down" }[line.trimStart()[0]], `${line}\n`));
   return h("pre", { class: "difference", tabindex: 0 }, lines);
 }

@@ -55,6 +55,7 @@ type Facts = {
 type Link = { from: string; to: string };
 type Lineage = Gathered & { name: string; above: Link[]; below: Link[]; clusters?: Record<string, string> };
 type ReadAnswer = { complete: boolean; rows: { values: Row; status: Record<string, string> }[] };
+type Consequence = { kind: string; subject: string; count: Maybe; message: string };
 type Plan = { changes: { action: string; name: string }[]; text: string; warnings?: string[] };
 type ApiKey = { name: string; prefix: string; role: string; expires: string | null; secret: string | null };
 type Member = { node: number; health: Health; trouble: string | null; rows: Maybe };

@@ -10,6 +10,7 @@ from typing import Any, Self, TypeVar
 
 import requests
 
+from consequences import acceptance_in
 from node_processes import NodeProcesses
 from ports import free_ports
 from waiting import poll
@@ -115,7 +116,10 @@ class Cluster(NodeProcesses):
 
     def apply(self, definitions: str) -> None:
         (self.dir / "definitions.yaml").write_text(definitions)
-        self.stoa("apply", self.dir / "definitions.yaml")
+        done = self.run("apply", self.dir / "definitions.yaml")
+        if option := acceptance_in(done.stderr):
+            done = self.run("apply", self.dir / "definitions.yaml", option)
+        assert done.returncode == 0, done.stdout + done.stderr
 
     def load_example(self) -> None:
         """The shop of the quickstart."""

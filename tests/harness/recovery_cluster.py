@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import stoa
+from consequences import acceptance_in
 from documents import Document, ago
 from node_processes import NodeProcesses, Process, stop
 from ports import free_ports
@@ -148,6 +149,11 @@ class Cluster(NodeProcesses):
         assert code == 0, f"{arguments} exited with status {code}: {output}"
         return output
 
+    def accepting(self, *arguments: object) -> Result:
+        """Runs a command. If it is refused for its consequences, runs it again with the option that it has printed."""
+        result = self.run(*arguments)
+        return self.run(*arguments, option) if result.code and (option := acceptance_in(result.output)) else result
+
     def until_ok(self, *arguments: object) -> str:
         return until(lambda: self.run(*arguments), lambda result: result.code == 0).output
 
@@ -161,7 +167,8 @@ class Cluster(NodeProcesses):
 
     def apply(self, *documents: Document) -> str:
         """Waits briefly for success, because a new cluster enables features only after it has formed."""
-        return until(lambda: self.try_apply(*documents), lambda result: result.code == 0, 20).output
+        path = self.definitions(*documents)
+        return until(lambda: self.accepting("apply", path), lambda result: result.code == 0, 20).output
 
     def join(self, home: Cluster, *options: str) -> Result:
         target = "--home", home.seeds, "--home-certs", home.certs
@@ -261,7 +268,7 @@ class Cluster(NodeProcesses):
     def train(self, view: str, labels: Iterable[tuple[int, str]], **options: Any) -> list[Any] | str:
         """The features for (key, time) labels, shaped like the result of `read`. An error is "TYPE: MESSAGE"."""
         rows = [{"customer_id": key, "t": at} for key, at in labels]
-        options.setdefault("wait", False)
+        options = {"wait": False, "accept": "label-leak"} | options
         try:
             with self.client() as client:
                 made = client.view(f"{view}@1").training_set(rows, time="t", progress=False, **options)

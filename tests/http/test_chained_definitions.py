@@ -114,7 +114,7 @@ def test_exports_and_backups_keep_the_views(cluster, key, tmp_path):
     cluster.stoa("plan", "--check", tmp_path / "export")
     cluster.stoa("backup", tmp_path / "backup", "--project", "shop")
     write(cluster, key, "shop/products", product_id=1, brand_id=8)
-    cluster.stoa("drop", "view", "shop/match@1")
+    cluster.stoa("drop", "view", "shop/match@1", "--yes")
     cluster.stoa("restore", tmp_path / "backup", "--project", "shop", "--overwrite")
     cluster.stoa("plan", "--check", tmp_path / "export")
     assert values(until("the restored view", lambda: read(cluster, key, "shop/match"))) == {"similarity": 11}

@@ -198,18 +198,18 @@ def test_revocations_name_the_nodes_that_have_not_confirmed(cluster: Cluster, pa
         cluster.key("shop", role)
     cluster.kill(3)
     succeeds(cluster, "node can-stop 3 --wait 90")
-    for command in ("key delete reader --project shop", "drop view shop/rank@1"):
+    for command in ("key delete reader --project shop", "drop view shop/rank@1 --yes"):
         done = cluster.run(*command.split())
         assert (done.returncode, re.findall(r"warning: node (\d)", done.stderr)) == (0, ["3"]), done.stderr
     assert [node["node"] for node in json.loads(cluster.stoa("apply", SHOP, "--json"))["unconfirmed_nodes"]] == [3]
     for method, path, body, status in (
         ("DELETE", "projects/shop/keys/writer", None, 204),
-        ("DELETE", "views/shop/rank@1", None, 204),
+        ("DELETE", "views/shop/rank@1?accept=break-readers", None, 204),
         ("POST", "definitions/apply", SHOP.read_bytes(), 200),
     ):
         response = cluster.ask(method, f"/v1/{path}", data=body)
         assert (response.status_code, response.headers[UNCONFIRMED]) == (status, "3")
-    hurried = cluster.ask("DELETE", "/v1/views/shop/rank@1", headers={"Stoa-Deadline-Ms": "2900"})
+    hurried = cluster.ask("DELETE", "/v1/views/shop/rank@1?accept=break-readers", headers={"Stoa-Deadline-Ms": "2900"})
     assert hurried.status_code == 204 and hurried.headers[UNCONFIRMED] == "3"
 
     page.goto("/#/project/shop?tab=access")

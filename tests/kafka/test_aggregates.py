@@ -24,7 +24,7 @@ def test_a_backup_whose_rows_are_ahead_of_its_checkpoints_restores_exact_counts(
     assert counts(pipeline) == {0: 10, 1: 10, 2: 10}
     worker.stop()
     # A source that is defined again starts over.
-    pipeline.store.stoa("drop", "source", pipeline.source)
+    pipeline.store.stoa("drop", "source", pipeline.source, "--yes")
     pipeline.define(group=GROUP)
     pipeline.store.stoa("backup", tmp_path / "backup", "--project", pipeline.project)
     pipeline.send(price(0), price(3))

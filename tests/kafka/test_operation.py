@@ -132,7 +132,7 @@ def test_a_worker_follows_new_changed_and_dropped_sources(pipeline):
     assert pipeline.rows() == {1: {"price": 1}, 2: {"price": 20, "colour": "red"}}
 
     group = pipeline.consumer_group()
-    pipeline.store.stoa("drop", "source", pipeline.source)
+    pipeline.store.stoa("drop", "source", pipeline.source, "--yes")
     pipeline.wait("the worker to leave its group", lambda: pipeline.broker.members(group) == 0)
 
 

@@ -75,7 +75,7 @@ def compare(pipeline, *features):
         json.dumps(view | {"features": [{"group": pipeline.group, "feature": one} for one in features]})
     )
     assert "all agree with history" in pipeline.store.stoa("compare", f"{pipeline.project}/all@1")
-    pipeline.store.stoa("drop", "view", f"{pipeline.project}/all@1")
+    pipeline.store.stoa("drop", "view", f"{pipeline.project}/all@1", "--yes")
 
 
 def test_a_corrected_path_applies_to_old_records_and_dead_letters_but_not_to_erased_keys(pipeline):
@@ -248,7 +248,7 @@ def test_a_source_that_was_dropped_for_its_wrong_key_is_corrected_despite_a_lett
     pipeline.send(os.urandom(10_000), order(id=2))
     pipeline.start()
     pipeline.drain()
-    pipeline.store.stoa("drop", "source", pipeline.source)
+    pipeline.store.stoa("drop", "source", pipeline.source, "--yes")
     pipeline.define(FIELDS, group, **corrected)
     pipeline.reach("stopped", "resume it with the earlier definition")
     pipeline.define(FIELDS, group)

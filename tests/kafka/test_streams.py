@@ -52,7 +52,7 @@ def test_sources_share_a_topic_and_a_feature_group_and_rows_share_a_key(pipeline
 
     with pytest.raises(AssertionError, match="stoa source pause"):
         pipeline.store.apply(source(pipeline, "items", fields={"product_id": "x"}))
-    pipeline.store.stoa("drop", "source", pipeline.source)
+    pipeline.store.stoa("drop", "source", pipeline.source, "--yes")
     pipeline.store.apply(source(pipeline, "items", **others["items"]))
     assert counts(pipeline) == {1: 12, 2: 3}
 
@@ -102,7 +102,7 @@ def test_a_record_that_is_read_again_counts_either_directly_or_by_replay(pipelin
     pipeline.send({"product_id": 1}, {"id": 2}, {"product_id": 3, "id": 3})
     pipeline.start()
     assert counts(pipeline) == {1: 1, 3: 1}
-    pipeline.store.stoa("drop", "source", pipeline.source)
+    pipeline.store.stoa("drop", "source", pipeline.source, "--yes")
     pipeline.define(group=GROUP, fields={"product_id": "id"})
     assert counts(pipeline) == {1: 1, 3: 1}
     for path in ("id", "product_id"):
@@ -136,7 +136,7 @@ def test_a_new_source_does_not_skip_the_records_of_a_recreated_topic(pipeline, r
     worker = pipeline.start()
     pipeline.drain()
     worker.stop()
-    pipeline.store.stoa("drop", "source", pipeline.source)
+    pipeline.store.stoa("drop", "source", pipeline.source, "--yes")
     pipeline.broker.delete_topic(pipeline.topic)
     pipeline.create(group=GROUP)
     pipeline.send(*events(range(4, 4 + records)))

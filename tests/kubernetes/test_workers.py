@@ -159,7 +159,7 @@ def restore_and_continue(release, backups, history, price, missing="shop"):
     [toolbox] = release.pods("toolbox").values()
     with pytest.raises(CommandError, match=missing):
         release.stoa("get", "shop/offer@1", "product_id=1")
-    toolbox.execute("stoa", "restore", destination, "--yes")
+    toolbox.execute("stoa", "restore", destination, "--yes", "--continue-history")
     assert "12.34" in toolbox.execute("stoa", "get", "shop/offer@1", "product_id=1")
 
     toolbox.execute("sh", "-c", f"printf 'product_id,price,stock\\n3,{price},1\\n' >prices.csv")

@@ -1,11 +1,12 @@
-"""Plans count what they delete, and a shortened TTL can be undone."""
+"""Changes are refused until their losses are accepted, and a shortened TTL can be undone."""
 
 import json
 import urllib.request
 
 import pytest
 
-from documents import CUSTOMER, group, project, table, view
+import stoa
+from documents import CUSTOMER, N, group, project, table, view
 from recovery_cluster import Cluster
 from testbed import Testbed
 
@@ -13,7 +14,7 @@ DAY = 86400
 ROWS = {key: key for key in range(100)}
 
 
-def test_plans_count_the_rows_that_they_delete(cluster: Cluster) -> None:
+def test_a_change_that_deletes_rows_counts_them_and_must_be_accepted(cluster: Cluster) -> None:
     cluster.apply(project("shop"), CUSTOMER, group("shop/scores", ttl="30d"))
     cluster.write("shop/scores", ROWS, 10 * DAY)
     cluster.write("shop/scores", {200: 1, 201: 1})
@@ -32,7 +33,11 @@ def test_plans_count_the_rows_that_they_delete(cluster: Cluster) -> None:
         assert json.load(response)["changes"][0]["loss"] == loss
     with cluster.client() as client:
         assert message in repr(client.plan(typo))
-        assert vars(client.apply(typo).losses["group shop/scores@1"]) == loss
+        with pytest.raises(stoa.Unaccepted, match=message):
+            client.apply(typo, accept="delete-rows")
+        assert "--accept expire-rows" in cluster.run("apply", typo).output
+        assert "ttl: 30d" in client.plan(typo)[0].before
+        assert vars(client.apply(typo, accept="expire-rows").losses["group shop/scores@1"]) == loss
 
     cluster.apply(view("shop/scores"))
     refused = cluster.run("drop", "group", "shop/scores@1", "--dry-run")
@@ -40,9 +45,17 @@ def test_plans_count_the_rows_that_they_delete(cluster: Cluster) -> None:
     cluster.must("drop", "view", "shop/scores@1")
     empty = cluster.definitions(project("shop"))
     assert "deletes 102 rows" in cluster.must("plan", empty, "--delete")
-    assert "deletes 102 rows" in cluster.must("apply", empty, "--delete")
-    missing = cluster.run("drop", "group", "shop/scores@1", "--dry-run")
-    assert (missing.code, "an unknown number of rows" in missing.output) == (1, True)
+    assert cluster.run("apply", empty, "--delete").code == 1
+    assert "deletes 102 rows" in cluster.must("apply", empty, "--delete", "--accept=delete-rows")
+    assert cluster.run("drop", "group", "shop/scores@1", "--dry-run").code == 1
+
+    harmless = group("shop/scores", [N, {"name": "unwritten", "type": "Int64"}])
+    cluster.apply(harmless)
+    cluster.write("shop/scores", ROWS)
+    harmless["features"][1]["dropped"] = True
+    assert cluster.try_apply(harmless | {"ttl": "1d"}).code == 0
+    harmless["features"] = [N | {"dropped": True}, harmless["features"][1], {"name": "m", "type": "Int64"}]
+    assert "clears n in 100 rows" in cluster.try_apply(harmless | {"ttl": "1d"}).output
 
 
 @pytest.mark.full
@@ -76,4 +89,5 @@ def test_a_plan_at_home_counts_the_rows_in_a_member(federation: tuple[Cluster, C
     home, member = federation
     home.apply(project("shop", cluster=member.name), CUSTOMER, group("shop/scores"))
     member.write("shop/scores", ROWS)
-    assert "deletes 100 rows" in home.must("drop", "group", "shop/scores@1")
+    assert "deletes 100 rows" in home.run("drop", "group", "shop/scores@1").output
+    assert "deletes 100 rows" in home.must("drop", "group", "shop/scores@1", "--accept=delete-rows")

@@ -105,8 +105,8 @@ def test_mistaken_restore(cluster, backups, next_block):
 def test_dropped_feature_group(cluster, backups, next_block):
     when = fill_with_history(cluster, backups)
     cluster.client().group(f"{SCORES}@1").history.flush()
-    cluster.must("drop", "view", f"{SCORES}@1")
-    cluster.must("drop", "group", f"{SCORES}@1")
+    cluster.must("drop", "view", f"{SCORES}@1", "--yes")
+    cluster.must("drop", "group", f"{SCORES}@1", "--yes")
     cluster.must("backup", backups, "--allow-shrink")
     next_block(cluster, when=when)
     cluster.reads(SCORES, ROWS)
@@ -197,7 +197,7 @@ def test_the_printed_refill_returns_the_writes_since_the_backup(cluster, backups
     cluster.client().group(f"{SCORES}@1").history.flush()
     cluster.lose()
     cluster.launch(bootstrap={"nodes": 0})
-    output = cluster.until_ok("restore", backups, "--yes")
+    output = cluster.until_ok("restore", backups, "--yes", "--continue-history")
     assert "Take a backup of the new cluster" in output
     [refill] = re.findall("`stoa (history refill .*)`", output)
     cluster.reads(SCORES, {1: 10})

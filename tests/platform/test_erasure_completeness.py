@@ -117,7 +117,7 @@ def test_a_member_that_was_down_purges_the_mirror_that_it_has_dropped(federation
     assert markers(member) == {"erased"}
     assert home.forget(7).code == 3
     # The member learns of both at once, and may then no longer read the list.
-    home.run("drop", "view", "ads/people@1")
+    home.run("drop", "view", "ads/people@1", "--yes")
     home.run("drop", "grant", "shop/people@1", "--to", "ads")
     assert "kind: grant" not in str(exported(home))
     member.up()

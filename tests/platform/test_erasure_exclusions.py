@@ -44,7 +44,7 @@ def test_a_volume_rollback_keeps_the_rows_of_a_dropped_entity_that_a_request_exc
     define(cluster)
     cluster.save_volumes()
     for kind in "view", "group":
-        cluster.until_ok("drop", kind, f"{PETS}@1")
+        cluster.until_ok("drop", kind, f"{PETS}@1", "--yes")
     until(lambda: cluster.forget(1, "--exclude-history=pet").code == 0)
     wait_for(cluster, "current")
 

@@ -10,6 +10,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from consequences import ACCEPT_LOSSES
 from documents import CUSTOMER, SUMS, WIDE, ago, grant, group, project, table, view
 from recovery_cluster import Cluster, Result
 from testbed import Testbed
@@ -306,7 +307,12 @@ def test_a_rollback_in_a_member_keeps_the_definition_while_home_is_down(federati
     member.must("restore", backups, "--overwrite")
     personal = {"name": "salary", "type": "Int64", "personal": True}
     scores = partial(group, SCORES, [*WIDE, personal], late_horizon="1s")
-    home.must("apply", home.definitions(scores(ttl="1h", documentation="https://example.com/scores")), "--delete-all")
+    home.must(
+        "apply",
+        home.definitions(scores(ttl="1h", documentation="https://example.com/scores")),
+        "--delete-all",
+        ACCEPT_LOSSES,
+    )
     member.reads(SCORES, {1: "expired", 2: "not_found"})
     definitions = exported(member, "before")
     home.kill()
@@ -329,7 +335,7 @@ def test_a_shortened_ttl_can_be_undone_in_a_mirror_that_was_copied_again(federat
     home.write(SCORES, {1: 1}, 7200)
     home.must("backup", backups)
     home.write(SCORES, {2: 2})
-    home.must("apply", home.definitions(scores(ttl="1h")), "--delete-all")
+    home.must("apply", home.definitions(scores(ttl="1h")), "--delete-all", ACCEPT_LOSSES)
     member.reads(SCORES, {1: "expired", 2: 2})
     home.must("restore", backups, "--overwrite")
     member.reads(SCORES, {1: 1, 2: "not_found"})
@@ -394,7 +400,7 @@ def test_a_join_recreates_a_feature_group_that_does_not_fit_home(testbed: Testbe
     member.write(SCORES, {1: 1, 2: 2})
     member.must("backup", testbed.backups)
     member.save_volumes()
-    home.must("apply", home.definitions(shop), "--delete-all")
+    home.must("apply", home.definitions(shop), "--delete-all", ACCEPT_LOSSES)
     home.apply(*table(SCORES, features=[WIDE[0], {"name": "salary", "type": "Int64"}]), *shared)
     home.reads("ads/copy", {1: "not_found"})
 
@@ -491,7 +497,7 @@ def test_a_join_keeps_what_a_restored_member_has_accepted(testbed: Testbed, fede
         dump = "dump", f"{name}@1", "mirror.parquet", "--mirror", "--overwrite"
         until(partial(home.run, *dump), lambda result: "wrote 1 rows" in result.output)
     member.must("backup", testbed.backups)
-    home.must("apply", home.definitions(crm), "--delete-all")
+    home.must("apply", home.definitions(crm), "--delete-all", ACCEPT_LOSSES)
     home.apply(group("crm/people", [WIDE[0], {"name": "salary", "type": "Int64"}]))
     member = replace(testbed, member)
     for name in buys:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from consequences import ACCEPT_LOSSES
 from documents import CUSTOMER, SUMS, WIDE, N, ago, grant, group, project, table, view
 from node_processes import stop
 from waiting import until
@@ -106,7 +107,7 @@ def test_an_unfinished_restore_hides_no_rows_and_can_be_cancelled(cluster, backu
     cluster.must("backup", backups)
     cluster.write("shop/other", {1: 2})
     with blocked_restore(cluster, backups, "--group=shop/scores@1"):
-        assert "is running" in cluster.run("drop", "group", "shop/scores@1").output
+        assert "is running" in cluster.run("drop", "group", "shop/scores@1", "--yes").output
     assert "only partly restored" in cluster.run("backup", backups).output
     remedy = cluster.until_ok("status").split("cancel it with `stoa ")[1].split("`")[0]
     cluster.must(*remedy.split(), "--yes")
@@ -136,7 +137,7 @@ def test_a_merge_adds_the_missing_keys_of_aggregates(cluster, backups):
     cluster.apply(project("shop"), CUSTOMER, *table("shop/buys", aggregates=SUMS))
     cluster.write("shop/buys", {1: 1, 2: 2, 3: 3}, 60)
     cluster.must("backup", backups)
-    cluster.must("apply", cluster.definitions(project("shop")), "--delete-all")
+    cluster.must("apply", cluster.definitions(project("shop")), "--delete-all", ACCEPT_LOSSES)
     cluster.apply(*table("shop/buys", aggregates=SUMS))
     cluster.write("shop/buys", {2: 20}, 90)
     cluster.write("shop/buys", {3: 30})
@@ -145,7 +146,7 @@ def test_a_merge_adds_the_missing_keys_of_aggregates(cluster, backups):
         assert "Restored 1 of 3 rows" in merged and "2 rows skipped for keys that have other aggregates" in merged
         assert cluster.read("shop/buys", [1, 2, 3]) == [[1, 1], [1, 20], [1, 30]]
 
-    cluster.must("apply", cluster.definitions(project("shop")), "--delete-all")
+    cluster.must("apply", cluster.definitions(project("shop")), "--delete-all", ACCEPT_LOSSES)
     cluster.apply(*table("shop/buys", aggregates=[one | {"window": "2d"} for one in SUMS]))
     refused = cluster.run("restore", backups, "--merge", "--group=shop/buys@1")
     assert refused.code == 1 and "cannot be merged" in refused.output

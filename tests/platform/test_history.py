@@ -7,9 +7,11 @@ from typing import Any
 
 import pytest
 
+from consequences import ACCEPT_LOSSES
 from documents import CUSTOMER, SUMS, N, ago, group, project, table, view
 from node_processes import stop
 from recovery_cluster import Cluster
+from stoa._consequences import KINDS
 from stoa.offline._archive.archiver import Options
 from stoa.offline._archive.placement import table_for
 from stoa.offline._tables.state import State
@@ -170,7 +172,7 @@ def test_generations_share_columns_by_name_and_type(cluster: Cluster, backups: s
     define(salary="Int64", tier="Int64")
     cluster.write(SCORES, {1: {"salary": 90_000, "tier": 1}})
     before, client = ago(), cluster.client()
-    client.drop("view", "shop/all@1")
+    client.drop("view", "shop/all@1", accept=KINDS)
     cluster.must("restore", backups, "--overwrite")
     define(visits="Int64", tier="String", salary="Int64")
     cluster.write(SCORES, {1: {"visits": 3, "tier": "gold"}})
@@ -241,7 +243,7 @@ def test_a_table_continues_after_a_loss(cluster: Cluster, backups: str, loss: st
     if "volumes" in loss:
         cluster.revert_volumes()
     elif loss == "drop":
-        cluster.must("apply", cluster.definitions(project("shop")), "--delete-all")
+        cluster.must("apply", cluster.definitions(project("shop")), "--delete-all", ACCEPT_LOSSES)
         cluster.must("restore", backups, "--merge")
     else:
         cluster.lose()

@@ -25,6 +25,6 @@ def test_outcomes_follow_rollbacks_and_vanished_clients(cluster: Cluster) -> Non
     cluster.kill()
     cluster.up()
     assert cluster.until_ok("loads", prices.name) == before
-    cluster.must("drop", "group", prices.name)
+    cluster.must("drop", "group", prices.name, "--yes")
     cluster.apply(group("shop/prices"))
     assert "no recorded loads" in cluster.must("loads", prices.name)

@@ -168,8 +168,8 @@ def test_a_restore_stops_at_the_quota_and_finishes_once_it_is_raised(cluster: Cl
     assert cluster.load("shop/rows", keys, WIDTH).code == 0
     cluster.apply(project("shop", quota={"memory_mib": 2}))
     cluster.must("backup", backups)
-    cluster.must("drop", "view", "shop/rows@1")
-    cluster.must("drop", "group", "shop/rows@1")
+    cluster.must("drop", "view", "shop/rows@1", "--yes")
+    cluster.must("drop", "group", "shop/rows@1", "--yes")
     code, output = restore()
     assert code == 1 and REFUSED in output and "Raise quota.memory_mib" in output, output
     assert usage(cluster, "shop")["used_bytes"] < 4 * MIB
@@ -227,6 +227,12 @@ def test_a_rollback_without_room_for_both_copies_is_refused_before_it_starts(clu
     cluster.must(*rollback, "--yes")
     cluster.reads("shop/rows", {0: 0, 1: 1})
 
+    # Without current rows to measure, the size comes from history.
+    delete(cluster, "shop/rows", range(2 * ROWS_PER_MIB))
+    cluster.apply(project("shop", quota={"memory_mib": 1}))
+    code, output = cluster.run(*rollback, "--dry-run")
+    assert code == 1 and "no room for both copies" in output, output
+
 
 @pytest.mark.full
 def test_a_previous_generation_gives_way_to_other_feature_groups_and_writes(shared: Cluster) -> None:
@@ -262,7 +268,7 @@ def test_dropping_a_feature_group_frees_its_memory(shared: Cluster) -> None:
     shared.apply(group(f"{name}/large", WIDE))
     overfill(shared, f"{name}/large", 3)
     assert verdict(shared, rows) == 429
-    shared.must("drop", "group", f"{name}/large@1")
+    shared.must("drop", "group", f"{name}/large@1", "--yes")
     accepts(shared, rows)
 
 
@@ -431,7 +437,7 @@ def test_a_stopped_mirror_deletes_without_growing_until_a_remedy_is_followed(tes
 
     fill(end)
     home.write("crm/sums", {-2: 7})
-    home.must("drop", "view", "shop/copy@1")
+    home.must("drop", "view", "shop/copy@1", "--yes")
     home.must("drop", "grant", "crm/people@1", "--to", "shop")
     member.reads("shop/sums", {-2: 8})
     # More than the reserve, so it needs the memory that the mirror had.

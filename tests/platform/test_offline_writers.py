@@ -125,7 +125,7 @@ def test_spooled_rows_survive_a_restore_and_a_split(small: Cluster, backups: str
     assert small.archive().code == 0
     small.write(NAME, {key: {"n": key, "text": f"row {key}"} for key in range(50)}, 60)
     small.must("backup", backups)
-    small.must("restore", backups, "--group", FULL, "--overwrite", "--yes")
+    small.must("restore", backups, "--group", FULL, "--overwrite", "--yes", "--continue-history")
     flood_until_spooled(small, "row 1")
     small.must("partition", "split", small.first_partition(), "--wait", 120)
     # The source of a split is kept for 90 s in any case.

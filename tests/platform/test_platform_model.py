@@ -165,7 +165,9 @@ def ignore_a_confirmation_after_an_unconfirmed_recovery(world):
     world.model.unconfirmed_recoveries.add(GROUP)
     usage.train(world, GROUP)
     must = world.must
-    world.must = lambda cluster, *arguments: must(cluster, *(word for word in arguments if word != "--yes"))
+    world.must = lambda cluster, *arguments: must(
+        cluster, *(word for word in arguments if word != "--continue-history")
+    )
     faults.rebuild(world, "home", "restore")
 
 
@@ -185,7 +187,7 @@ def skip_a_revocation(world):
 
 def delete_before_refusing(world):
     world.group(f"{GROUP}@1").delete([0])
-    world.attempt(world.home, "drop", "group", f"{GROUP}@1")
+    world.attempt(world.home, "drop", "group", f"{GROUP}@1", "--yes")
 
 
 def stay_unhealthy(world):

@@ -74,7 +74,7 @@ def test_a_purge_removes_every_earlier_form_of_a_value(testbed: Testbed) -> None
     cluster.client().group("shop/deleted@1").delete([7])
     assert cluster.load("shop/replaced", [1], 8, "--replace").code == 0
     cluster.apply(group("shop/narrowed", [N, WIDE[1] | {"dropped": True}]))
-    cluster.must("drop", "group", "shop/dropped@1")
+    cluster.must("drop", "group", "shop/dropped@1", "--yes")
 
     assert cluster.forget(7).code == 0
     wait_until_purged(cluster)

@@ -43,7 +43,7 @@ def test_data_health_reports_a_skipped_rebuild_until_its_remedy_is_followed(clus
     archive(cluster)
     cluster.lose()
     cluster.up()
-    cluster.must("restore", backups, "--yes")
+    cluster.must("restore", backups, "--yes", "--continue-history")
     assert "still lack the lost events" in archive(cluster)
     assert cluster.read(BUYS, [1]) == [[1, 1]]
 

@@ -20,7 +20,7 @@ from waiting import until
 
 SCORES, BUYS = GROUPS = "shop/scores", "shop/buys"
 TABLES = CUSTOMER, *table(SCORES, history=True), *table(BUYS, history=True, aggregates=SUMS)
-DELETE, TAKE_OVER = 'Type "delete"', "Take over the history? [y/N]"
+DELETE, TAKE_OVER = "Accept these consequences? [y/N]", "Take over the history? [y/N]"
 
 
 def write(cluster, value, **options):
@@ -88,13 +88,12 @@ def test_short_of_memory_a_terminal_asks_before_the_rows_are_deleted(testbed, ba
 
     refused = cluster.run(*restore, "--no-in-place", "--yes")
     assert refused.code == 1 and "of 160 MiB" in refused.output and "--in-place" in refused.output
-    for answer in ("", "y"):
-        declined = converse(cluster, restore, (DELETE, answer))
+    for declined in (converse(cluster, restore, (DELETE, "")), cluster.run(*restore), cluster.run(*restore, "--yes")):
         assert declined.code == 1 and f"deletes {keys} current rows" in declined.output.replace(",", "")
     assert cluster.read(SCORES, [1]) == [666]
-    assert converse(cluster, restore, (DELETE, "delete")).code == 0
+    assert converse(cluster, restore, (DELETE, "y")).code == 0
     assert cluster.read(SCORES, [1]) == [1]
-    for run in (lambda: cluster.run(*restore), lambda: converse(cluster, (*restore, "--in-place"))):
+    for run in (lambda: cluster.accepting(*restore), lambda: converse(cluster, (*restore, "--in-place"))):
         cluster.write(SCORES, {1: 666})
         until(lambda: cluster.run(*restore, "--dry-run").code == 0)
         assert run().code == 0 and cluster.read(SCORES, [1]) == [1]
@@ -120,7 +119,7 @@ def test_a_copy_takes_over_the_tables_only_when_confirmed_and_only_once(testbed,
 
     declined = converse(copy, ("restore", backups), (TAKE_OVER, "n"))
     assert declined.code == 0 and "rebuild the aggregates of shop/buys@1" in declined.output
-    copy.must("restore", backups, "--merge")
+    copy.must("restore", backups, "--merge", "--yes")
     write(copy, 4)
     assert "has a gap" in copy.train(SCORES, [(1, ago())], wait=True)
     assert copy.train(BUYS, [(1, ago())], wait=True, accept_gaps=True) == [[1, 4]]
@@ -155,7 +154,7 @@ def test_a_confirmation_covers_neither_an_older_gap_nor_a_later_one(cluster, bac
         (f"{BUYS}@1", True),
         (f"{SCORES}@1", False),
     ]
-    cluster.must("restore", backups, "--yes")
+    cluster.must("restore", backups, "--yes", "--continue-history")
     cluster.save_volumes()
     archive(cluster)
 
@@ -182,7 +181,7 @@ def test_aggregates_that_are_newer_than_their_history_are_kept(cluster, backups)
     cluster.must("backup", backups)
     cluster.lose()
     cluster.up()
-    cluster.must("restore", backups, "--yes")
+    cluster.must("restore", backups, "--yes", "--continue-history")
     assert "were not rebuilt" in archive(cluster)
     assert cluster.read(BUYS, [1]) == [[2, 3]]
 
@@ -202,7 +201,7 @@ def test_duplicates_from_before_a_rebuild_do_not_hide_a_lost_event(cluster, back
     cluster.must("rebuild", f"{BUYS}@1")
     assert cluster.train(BUYS, [(1, ago())], wait=True) == [[2, 3]]
     cluster.revert_volumes()
-    cluster.must("restore", backups, "--merge", "--yes")
+    cluster.must("restore", backups, "--merge", "--yes", "--continue-history")
     finish(cluster)
     assert cluster.read(BUYS, [1]) == [[2, 3]]
 
@@ -219,7 +218,7 @@ def test_an_archiver_with_the_writer_role_rebuilds_only_what_was_confirmed(clust
     assert cluster.train(BUYS, [(1, ago())], wait=True) == [[2, 3]]
     cluster.lose()
     cluster.up()
-    cluster.must("restore", backups, "--yes")
+    cluster.must("restore", backups, "--yes", "--continue-history")
     finish(cluster)
     assert cluster.read(BUYS, [1], key=key) == [[2, 3]]
     assert cluster.spawn("rebuild", "rebuild", f"{BUYS}@1", "--allow-incomplete", env=writer).wait() == 1
@@ -246,7 +245,7 @@ def test_the_rebuild_counts_kafka_records_and_direct_writes_once(cluster, testbe
     cluster.lose()
     produce(8)
     cluster.up()
-    cluster.must("restore", backups, "--yes")
+    cluster.must("restore", backups, "--yes", "--continue-history")
     finish(cluster)
     produce(16)
     cluster.reads(BUYS, {1: [5, 31]})
@@ -308,7 +307,7 @@ def test_the_cluster_resumes_the_sources_that_a_killed_restore_has_paused(cluste
     cluster.apply(project("shop"), CUSTOMER, *table(SCORES), *(source(name, SCORES) for name in names))
     cluster.write(SCORES, {1: 1})
     cluster.must("backup", backups)
-    cluster.must("drop", "source", "shop/dropped")
+    cluster.must("drop", "source", "shop/dropped", "--yes")
     cluster.must("source", "pause", "shop/paused_before")
     with blocked_restore(cluster, backups, "--in-place"):
         assert states(cluster) == dict.fromkeys(names, "paused")

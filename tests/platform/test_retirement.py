@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 import stoa
+from consequences import acceptance_in
 from documents import CUSTOMER, Document, ago, grant, group, project, table, view
 from recovery_cluster import Cluster
 from terminal import converse
@@ -176,7 +177,7 @@ def test_data_health_reports_reads_after_the_removal_date(team: Team) -> None:
     team.expect(["view/overdue"], [])
     describe, drop = (command.split() for command in re.findall("`stoa (.*?)`", problem["remedy"]))
     assert "service" in team.cluster.must(*describe)
-    team.cluster.must(*drop)
+    assert team.cluster.accepting(*drop).code == 0
     team.expect([], [])
 
 
@@ -211,62 +212,67 @@ def test_previews_and_statistics_are_not_readers(team: Team) -> None:
 
 def test_plans_name_readers_and_training_sets(team: Team) -> None:
     kept = team.cluster.definitions(team.project, team.group)
-    assert "warning" not in team.cluster.must("plan", kept, "--delete")
+    assert "--accept" not in team.cluster.must("plan", kept, "--delete")
     team.serve()
     saved = team.save_training_set()
-    with pytest.warns(UserWarning, match="^view ") as caught:
-        team.cluster.client().plan(kept, delete=True)
     outputs = [
-        "\n".join(str(of.message) for of in caught),
-        team.cluster.must("plan", kept, "--delete"),
-        "\n".join(json.loads(team.send("POST", "/v1/definitions/plan?delete=true", kept.read_bytes())[2])["warnings"]),
+        repr(team.cluster.client().plan(kept, delete=True)),
+        plan := team.cluster.must("plan", kept, "--delete"),
+        team.send("POST", "/v1/definitions/plan?delete=true", kept.read_bytes())[2],
         team.cluster.must("drop", "view", team.rank, "--dry-run"),
-        team.cluster.must("apply", kept, "--delete"),
+        team.cluster.run("apply", kept, "--delete").output,
+        team.send("POST", "/v1/definitions/apply?delete=true", kept.read_bytes())[2],
     ]
+    assert team.has_view()
+    outputs.append(team.cluster.must("apply", kept, "--delete", acceptance_in(plan)))
     for output in outputs:
-        assert re.search(rf"view {team.rank} was recently read by .*service.* ago\)", output), output
-        assert f"view {team.rank} has named training sets, which a drop deletes: {saved}" in output
+        assert re.search(r"breaks its recent readers: .*service.* ago\)", output), output
+        assert f"deletes its named training sets: {saved}" in output
     assert not team.has_view()
     assert team.cluster.run("drop", "view", team.rank, "--dry-run").code == 1
 
 
 @pytest.mark.parametrize("caller", ["cli", "python", "http"])
-def test_if_unused_refuses_and_a_plain_drop_warns(shared: Cluster, caller: str) -> None:
+def test_a_drop_is_refused_until_each_kind_of_its_consequences_is_accepted(shared: Cluster, caller: str) -> None:
     team = Team(shared, f"dropped_by_{caller}")
 
-    def drop(kind: str, *, if_unused: bool) -> tuple[bool, str]:
+    def drop(kind: str, accept: list[str], *, if_unused: bool) -> tuple[bool, str]:
         if caller == "cli":
-            code, output = shared.run("drop", kind, team.rank, *["--if-unused"] * if_unused)
+            options = [f"--accept={one}" for one in accept] + ["--if-unused"] * if_unused
+            code, output = shared.run("drop", kind, team.rank, *options)
             return code == 0, output
         if caller == "http":
-            status, headers, body = team.send("DELETE", f"/v1/{kind}s/{team.rank}?if_unused={str(if_unused).lower()}")
-            assert status in (204, 409), body
+            query = f"if_unused={str(if_unused).lower()}&accept={','.join(accept)}"
+            status, headers, body = team.send("DELETE", f"/v1/{kind}s/{team.rank}?{query}")
+            assert status == 204 or (status, json.loads(body)["code"]) == (409, "Unaccepted"), body
             return status == 204, body + urllib.parse.unquote(headers.get("Stoa-Warning", ""))
         with warnings.catch_warnings(record=True) as caught:
             warnings.simplefilter("always")
             try:
-                shared.client().drop(kind, team.rank, if_unused=if_unused)
-            except stoa.Conflict as error:
+                consequences = shared.client().drop(kind, team.rank, if_unused=if_unused, accept=accept)
+            except stoa.Unaccepted as error:
                 return False, str(error)
-        return True, str([of.message for of in caught])
+        return True, str([*consequences, *(of.message for of in caught)])
 
-    def expect(kind: str, text: str, *, if_unused: bool, is_dropped: bool) -> None:
-        found, output = drop(kind, if_unused=if_unused)
+    def expect(kind: str, text: str, *accept: str, if_unused: bool = False, is_dropped: bool = False) -> None:
+        found, output = drop(kind, list(accept), if_unused=if_unused)
         assert (found, text in output) == (is_dropped, True), output
         assert (team.rank in shared.must("list", "--kind", kind)) != is_dropped
 
     saved = team.save_training_set()
-    expect("view", saved, if_unused=True, is_dropped=False)
+    expect("view", saved, if_unused=True)
     shared.must("drop", "training-set", saved)
     expect("view", "does not know who read from it before", if_unused=True, is_dropped=True)
 
     shared.apply(team.view)
     team.serve()
-    expect("view", "service", if_unused=True, is_dropped=False)
-    expect("view", "service", if_unused=False, is_dropped=True)
+    expect("view", "service")
+    expect("view", "service", "break-readers", is_dropped=True)
+    shared.write(f"{team.name}/rank", {1: 7}, key=team.owner)
     shared.must("dump", team.rank, f"{team.name}.parquet")
-    expect("group", "was recently read by admin", if_unused=True, is_dropped=False)
-    expect("group", "was recently read by admin", if_unused=False, is_dropped=True)
+    expect("group", "breaks its recent readers: admin", if_unused=True)
+    expect("group", "deletes 1 row", "break-readers")
+    expect("group", "deletes 1 row", "break-readers", "delete-rows", is_dropped=True)
 
 
 def test_if_unused_keeps_a_feature_group_whose_view_has_lost_its_grant(shared: Cluster) -> None:
@@ -275,13 +281,13 @@ def test_if_unused_keeps_a_feature_group_whose_view_has_lost_its_grant(shared: C
     shared.must("drop", "view", team.rank)
     shared.must("drop", "grant", team.rank, "--to", "borrower")
     code, output = shared.run("drop", "group", team.rank, "--if-unused")
-    assert code == 1 and f"has views that a drop deletes: {theirs}" in output, output
+    assert code == 1 and f"view {theirs} is dropped" in output, output
     shared.must("drop", "view", theirs)
     shared.must("drop", "group", team.rank, "--if-unused")
 
 
 def test_a_drop_in_a_terminal_asks_if_the_view_is_in_use(team: Team) -> None:
-    drop, question = ("drop", "view", team.rank), f"Drop view {team.rank}? [y/N]"
+    drop, question = ("drop", "view", team.rank), "Accept these consequences? [y/N]"
     assert converse(team.cluster, drop).code == 0
     team.cluster.apply(team.view)
     team.serve()
@@ -307,9 +313,9 @@ def test_the_last_model_can_be_removed(team: Team) -> None:
 def test_a_node_that_is_down_may_have_had_readers(cluster: Cluster) -> None:
     cluster.apply(project("shop"), CUSTOMER, group("shop/rank"), view("shop/rank"))
     cluster.kill(3)
-    drop, reason = ("drop", "view", "shop/rank@1"), "could not be checked for readers and training sets: node 3"
+    drop, reason = ("drop", "view", "shop/rank@1"), "readers, which could not be checked: node 3"
     assert until(lambda: cluster.run(*drop, "--if-unused"), lambda result: reason in result.output).code == 1
-    assert reason in cluster.must(*drop)
+    assert reason in cluster.must(*drop, "--accept=break-readers")
 
 
 @pytest.mark.full

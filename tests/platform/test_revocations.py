@@ -58,7 +58,7 @@ def test_a_restore_keeps_current_access_unless_asked_and_then_names_each_change(
 
     reset = "restore", backups, "--overwrite", "--restore-access", "--json"
     assert "view lab/copy@1 needs; drop the view first" in cluster.run(*reset).output
-    cluster.must("drop", "view", "lab/copy@1")
+    cluster.must("drop", "view", "lab/copy@1", "--yes")
     assert kept["access_changes_skipped"] == [
         "remove the access rules of project ads",
         "remove owner admin of project ads",
@@ -95,8 +95,8 @@ def test_revocations_outlive_their_feature_group_and_their_cluster(cluster, back
         cluster.reads("shop/scores", {1: 10}, key=valid)
         refuses(cluster, leaked)
 
-    cluster.must("drop", "view", "shop/scores@1")
-    cluster.must("drop", "group", "shop/scores@1")
+    cluster.must("drop", "view", "shop/scores@1", "--yes")
+    cluster.must("drop", "group", "shop/scores@1", "--yes")
     restore()
 
     # Definitions that are applied to a new cluster have no API keys, so the valid one must come from the backup.

@@ -5,6 +5,7 @@ import json
 import pytest
 
 import stoa
+from consequences import ACCEPT_LOSSES
 from documents import CUSTOMER, Document, N, ago, grant, group, project, table, view
 from recovery_cluster import Cluster
 from test_revocations import exported
@@ -86,9 +87,9 @@ def test_reads_fail_with_the_reason_until_the_feature_is_granted_again(cluster: 
 
     grantees[1] |= {"tags": ["broken"]}
     changed = cluster.definitions(*grantees, *table("shop/new"))
-    assert "3 defined" in cluster.must("apply", changed, "--delete", "--api-key", sam)
+    assert "3 defined" in cluster.must("apply", changed, "--delete", ACCEPT_LOSSES, "--api-key", sam)
     assert cluster.run("apply", cluster.definitions(view("shop/copy", f"{PEOPLE}.n")), "--api-key", sam).code == 1
-    cluster.must("drop", "view", "shop/other@1", "--api-key", sam)
+    cluster.must("drop", "view", "shop/other@1", "--yes", "--api-key", sam)
 
     cluster.apply(grant(PEOPLE, "shop", "n"))
     assert [one.get([1], max_age=0).to_dict()["n"] for one in opened] == [[10]] * 4
@@ -118,11 +119,13 @@ def test_restores_and_rollbacks_keep_the_view_and_the_revocation(cluster: Cluste
     cluster.reads(RANK, {1: 10}, key=sam)
 
     dropped = cluster.definitions(group(PEOPLE, [N, M | {"dropped": True}, SECRET], history=True))
-    assert "view shop/other@1 (owner: ranking) is dropped" in cluster.must("apply", dropped, "--api-key", anna)
-    assert cluster.run("drop", "group", f"{PEOPLE}@1", "--api-key", anna).code == 1
+    assert "view shop/other@1 (owner: ranking) is dropped" in cluster.must(
+        "apply", dropped, ACCEPT_LOSSES, "--api-key", anna
+    )
+    assert cluster.run("drop", "group", f"{PEOPLE}@1", "--yes", "--api-key", anna).code == 1
     cluster.must(*REVOKE, "--api-key", anna)
     assert "view shop/rank@1 (owner: ranking) is dropped" in cluster.must(
-        "drop", "group", f"{PEOPLE}@1", "--api-key", anna
+        "drop", "group", f"{PEOPLE}@1", "--yes", "--api-key", anna
     )
     assert "feature_view" not in exported(cluster)
     assert any("shop/rank@1" in line and "anna" in line for line in cluster.must("audit", "export").splitlines())
@@ -151,7 +154,7 @@ def test_a_view_in_another_cluster_outlives_its_mirror(federation: tuple[Cluster
     # A member that misses all of this must not serve the rows of the earlier feature group.
     member.kill()
     home.must(*REVOKE)
-    home.must("drop", "group", f"{PEOPLE}@1")
+    home.must("drop", "group", f"{PEOPLE}@1", "--yes")
     home.apply(*crm(), grant(PEOPLE, "shop", "n", "m"), *shop(cluster=grantee))
     home.write(PEOPLE, {2: 22}, key=anna)
     member.up()

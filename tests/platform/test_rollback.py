@@ -52,7 +52,7 @@ def test_replacements_before_the_first_archiver_keep_the_past(cluster: Cluster) 
     for as_served in (False, True):
         check(cluster, moments, as_served=as_served)
     assert cluster.train(SCORES, [(1, ago(800)), (1, old)]) == [11, 10]
-    assert cluster.train(BUYS, [(2, old)]) == [[1, 20]]
+    assert cluster.train(BUYS, [(2, ago(599))]) == [[1, 20]]
 
 
 def test_a_rollback_undoes_the_last_load_in_serving_and_training(cluster: Cluster) -> None:
@@ -181,8 +181,8 @@ def test_a_time_before_a_drop_needs_the_earlier_history(cluster: Cluster) -> Non
     load(cluster, {1: 10}, groups=[SCORES])
     before = ago()
     archive(cluster)
-    cluster.must("drop", "view", f"{SCORES}@1")
-    cluster.must("drop", "group", f"{SCORES}@1")
+    cluster.must("drop", "view", f"{SCORES}@1", "--yes")
+    cluster.must("drop", "group", f"{SCORES}@1", "--yes")
     cluster.apply(*DEFINITIONS[:4])
     load(cluster, {2: 20}, groups=[SCORES])
     archiver = cluster.archiver()
@@ -267,7 +267,7 @@ def test_a_refill_is_not_taken_for_kafka_records(cluster: Cluster) -> None:
     scores.history.refill(location=other.history.location, progress=False)
     assert cluster.read(SCORES, [1]) == [666]
     assert "drop its sources" in refusal(cluster, "--to", before)
-    cluster.must("drop", "source", "shop/s")
+    cluster.must("drop", "source", "shop/s", "--yes")
     scores.rollback(to=before)
     assert cluster.read(SCORES, [1]) == [1]
 

@@ -67,7 +67,7 @@ def test_checks_are_kept_for_those_who_may_read_them_until_the_view_is_dropped(c
     assert status == 404 and "no stored feature" in body
 
     until(lambda: len(nodes_with_files(cluster)) == 3)
-    cluster.must("drop", "view", f"{PAY}@1")
+    cluster.must("drop", "view", f"{PAY}@1", "--yes")
     cluster.apply(VIEW)
     until(lambda: not nodes_with_files(cluster))
     assert json.loads(cluster.http(TRENDS, key=owner).body)["features"] == []

@@ -6,18 +6,18 @@ use stoa_env::{BootTime, Transport};
 use stoa_protocol::Wire;
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::access::{KeysAnswer, KeysRequest};
-use stoa_protocol::added_operations::{ChangeExtended, PlanExtended, ReviewChange};
+use stoa_protocol::added_operations::{AddedKind, AnyKind, PlanExtended};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::{ChangeAnswer, ChangeRequest, DefinitionsAnswer, DefinitionsRequest};
 use stoa_protocol::extension::Extended;
 use stoa_protocol::listing::{CatalogItem, ListAnswer, ListRequest};
 use stoa_protocol::message::{ApplyAnswer, ApplyRequest, Kind};
-use stoa_protocol::review::{Review, ReviewRequest};
+use stoa_protocol::review::{ReviewRequest, ReviewedChange};
 use stoa_protocol::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
 
 use crate::admin::gather::Gathered;
 use crate::cluster::client::{Client, OPEN_DEADLINE};
-use crate::cluster::older_nodes::{or_empty, upgrade_needed};
+use crate::cluster::older_nodes::{operation_upgrade_needed, upgrade_needed};
 use crate::error::{AdminError, CallError, admin_error};
 
 /// A deadline for [`Client::unconfirmed_nodes`] that is enough to find the metadata leader and wait for a node that is
@@ -69,12 +69,9 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected with [`ErrorCode::Conflict`](stoa_protocol::ErrorCode::Conflict) after a concurrent
     /// change to the same definitions, or if something to be removed is still in use.
+    /// [`AdminError::Unaccepted`] if it has consequences that were not [accepted](Self::accepting).
     pub async fn change(&self, request: &ChangeRequest, deadline: Duration) -> Result<ChangeAnswer, AdminError> {
-        let started = self.inner.shared.now();
-        let answer =
-            self.ask_metadata("catalog update", Kind::Change, request, deadline).await.map_err(upgrade_needed)?;
-        self.finish_change(request, answer, started.plus(deadline)).await;
-        Ok(answer)
+        self.change_extended(&request.clone().into(), deadline).await
     }
 
     /// [`Self::change`] with [extensions](stoa_protocol::extension).
@@ -88,11 +85,19 @@ impl<T: Transport> Client<T> {
         request: &Extended<ChangeRequest>,
         deadline: Duration,
     ) -> Result<ChangeAnswer, AdminError> {
-        if request.extensions.is_empty() {
-            return self.change(&request.base, deadline).await;
-        }
         let started = self.inner.shared.now();
-        let answer = self.ask_added::<ChangeExtended>("catalog update", request, deadline).await?;
+        let (kind, body) = match request.extensions.is_empty() {
+            true => (Kind::Change.into(), request.base.to_bytes()),
+            false => (AnyKind::Added(AddedKind::ChangeExtended), request.to_bytes()),
+        };
+        let to_review = || ReviewRequest::Change(ReviewedChange::new(Vec::new(), request.clone()));
+        let answer: ChangeAnswer = self
+            .ask_to_change(("catalog update", kind), body, to_review, deadline)
+            .await
+            .map_err(|error| match kind {
+                AnyKind::Added(kind) => operation_upgrade_needed(error, kind.version()),
+                AnyKind::Base(_) => upgrade_needed(error),
+            })?;
         self.finish_change(&request.base, answer, started.plus(deadline)).await;
         Ok(answer)
     }
@@ -107,15 +112,6 @@ impl<T: Transport> Client<T> {
         }
         self.sync_version().await;
         self.ask_added::<PlanExtended>("plan request", request, OPEN_DEADLINE).await
-    }
-
-    /// What a change would do to the views of other projects and to `personal` marks. It is empty before cluster
-    /// version 22.
-    ///
-    /// # Errors
-    /// [`AdminError`]: rejected as the change would be.
-    pub async fn review(&self, request: &ReviewRequest, deadline: Duration) -> Result<Review, AdminError> {
-        or_empty(self.ask_added::<ReviewChange>("review request", request, deadline).await)
     }
 
     /// Makes a committed change visible to this client's next calls.
@@ -196,10 +192,15 @@ impl<T: Transport> Client<T> {
     /// call is safely retried after a lost response.
     ///
     /// # Errors
-    /// [`AdminError`].
+    /// [`AdminError`], which is `Unaccepted` if the change has consequences that were not [accepted](Self::accepting).
     pub async fn apply(&self, definitions: Vec<Definition>, deadline: Duration) -> Result<ApplyAnswer, AdminError> {
-        let result =
-            self.ask_metadata("definition request", Kind::Apply, &ApplyRequest { definitions }, deadline).await;
+        let request = ApplyRequest { definitions };
+        let body = request.to_bytes();
+        let to_review = || {
+            let change = ChangeRequest { definitions: request.definitions, gone: Vec::new(), seen: Vec::new() };
+            ReviewRequest::Change(ReviewedChange::new(Vec::new(), change.into()))
+        };
+        let result = self.ask_to_change(("definition request", Kind::Apply.into()), body, to_review, deadline).await;
         let answer: ApplyAnswer = result.map_err(upgrade_needed)?;
         // The caller's next request may need the map that includes these definitions.
         self.inner.shared.observe_version(answer.version);

@@ -3,17 +3,18 @@
 use std::time::Duration;
 
 use stoa_env::Transport;
-use stoa_protocol::about::{DefinitionId, Subject};
+use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::{Definition, FeatureGroup, parse_full_name};
 use stoa_protocol::change::{ChangeRequest, Precondition};
+use stoa_protocol::consequence::Accepted;
 use stoa_protocol::drops::{DropAnswer, DropRequest, GrantDrop};
 use stoa_protocol::message::{GroupRequest, Kind, ViewAnswer, ViewRequest};
-use stoa_protocol::review::{Review, ReviewRequest};
+use stoa_protocol::review::{ReviewRequest, ReviewedChange};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorCode, FeatureGroupId, Wire};
 
+use crate::admin::assessment::Assessment;
 use crate::cluster::client::Client;
-use crate::cluster::leader_call::ask_metadata_leader;
 use crate::error::{AdminError, admin_error, check_deadline};
 
 /// What can be dropped, by its full name, such as `shop/rank_products@1`.
@@ -44,36 +45,47 @@ impl<T: Transport> Client<T> {
     ///
     /// # Errors
     /// [`AdminError`]: rejected if the object does not exist or is still in use. The message names its users.
+    /// [`AdminError::Unaccepted`] if it has rows, checkpoints, recent readers or named training sets whose loss was not
+    /// [accepted](Self::accepting).
     pub async fn drop(&self, what: &Droppable, deadline: Duration) -> Result<DropAnswer, AdminError> {
         check_deadline(deadline)?;
         let shared = &*self.inner.shared;
-        let started = shared.now();
-        let request = match what {
-            Droppable::Source(name) => return self.drop_source(name, deadline).await,
-            _ => self.drop_request(what).await?.expect("only a source has none"),
+        let end = shared.now().plus(deadline);
+        let answer: DropAnswer = match self.drop_request(what, deadline).await? {
+            ReviewRequest::Drop(request) => {
+                let body = request.to_bytes();
+                self.ask_to_change((DROP, Kind::Drop.into()), body, || ReviewRequest::Drop(request), deadline).await?
+            }
+            ReviewRequest::Change(change) => {
+                let answer = self.change_extended(&change.request, deadline).await?;
+                return Ok(DropAnswer { version: answer.version, dropped: answer.gone });
+            }
+            _ => unreachable!("the protocol crate is from the same release"),
         };
-        let result = ask_metadata_leader(shared, Kind::Drop, &request, started.plus(deadline)).await;
-        let answer: DropAnswer =
-            result.map_err(|failure| admin_error(DROP, failure.last, shared.now().since(started), failure.attempts))?;
         shared.observe_version(answer.version);
-        self.wait_for_nodes(started.plus(deadline)).await;
+        self.wait_for_nodes(end).await;
         Ok(answer)
     }
 
-    /// What a drop would do to the views of other projects. It is empty before cluster version 22.
+    /// What a drop would do.
     ///
     /// # Errors
-    /// [`AdminError`]: rejected as the drop would be.
-    pub async fn review_drop(&self, what: &Droppable, deadline: Duration) -> Result<Review, AdminError> {
-        match self.drop_request(what).await? {
-            None | Some(DropRequest::View(_)) => Ok(Review::default()),
-            Some(request) => self.review(&ReviewRequest::Drop(request), deadline).await,
-        }
+    /// [`AdminError`]: rejected if the object does not exist.
+    pub async fn assess_drop(&self, what: &Droppable, deadline: Duration) -> Result<Assessment, AdminError> {
+        let request = self.drop_request(what, deadline).await?;
+        let subject = match what {
+            Droppable::View(name) => Some(Subject::View(FullName::parse(NAME, name)?)),
+            Droppable::Group(name) => Some(Subject::Group(FullName::parse(NAME, name)?)),
+            Droppable::Source(name) => Some(Subject::Source(name.clone())),
+            Droppable::Grant { .. } => None,
+        };
+        let deleted = subject.map(DefinitionId::Of);
+        Ok(self.assess_deleting(&request, deleted.as_slice(), Accepted::default(), deadline).await)
     }
 
-    /// Looks up the ID of the object, unless it is a source.
-    async fn drop_request(&self, what: &Droppable) -> Result<Option<DropRequest>, AdminError> {
-        Ok(Some(match what {
+    /// Looks up the object, so that the request cannot drop a newer one with the same name.
+    async fn drop_request(&self, what: &Droppable, deadline: Duration) -> Result<ReviewRequest, AdminError> {
+        Ok(ReviewRequest::Drop(match what {
             Droppable::View(name) => {
                 let (project, name, version) = parse_full_name(NAME, name)?;
                 let found: Tagged<ViewAnswer> = self.find(Kind::View, &ViewRequest { project, name, version }).await?;
@@ -83,12 +95,15 @@ impl<T: Transport> Client<T> {
             Droppable::Grant { group, to } => {
                 DropRequest::Grant(GrantDrop { group: self.find_group(group).await?, to: to.clone() })
             }
-            Droppable::Source(_) => return Ok(None),
+            Droppable::Source(name) => {
+                let deletion = self.source_deletion(name, deadline).await?;
+                return Ok(ReviewRequest::Change(ReviewedChange::new(Vec::new(), deletion.into())));
+            }
         }))
     }
 
     /// A source has no permanent ID, so the change is conditional on its definition.
-    async fn drop_source(&self, name: &str, deadline: Duration) -> Result<DropAnswer, AdminError> {
+    async fn source_deletion(&self, name: &str, deadline: Duration) -> Result<ChangeRequest, AdminError> {
         let found = match self.sources(Some(name), deadline).await {
             // A home cluster has only the definition of a source that runs in a member.
             Err(AdminError::Rejected { error, .. }) if error.to_body().code == ErrorCode::WrongCluster => {
@@ -100,8 +115,7 @@ impl<T: Transport> Client<T> {
         let seen: Vec<Precondition> =
             found.map(|source| Precondition { id: source.id(), fingerprint: source.fingerprint() }).collect();
         let gone = seen.iter().map(|seen| seen.id.clone()).collect();
-        let answer = self.change(&ChangeRequest { definitions: Vec::new(), gone, seen }, deadline).await?;
-        Ok(DropAnswer { version: answer.version, dropped: answer.gone })
+        Ok(ChangeRequest { definitions: Vec::new(), gone, seen })
     }
 
     async fn find_group(&self, name: &str) -> Result<FeatureGroupId, AdminError> {

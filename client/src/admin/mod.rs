@@ -4,6 +4,7 @@
 //! no other folder may use it. Workflows of several steps belong in the connector crates. Start reading at
 //! `definitions.rs` or `nodes.rs`.
 
+pub(crate) mod assessment;
 pub(crate) mod backup;
 pub(crate) mod certificates;
 pub(crate) mod default_quota;
@@ -20,6 +21,7 @@ pub(crate) mod health;
 pub(crate) mod holds;
 pub(crate) mod initialize;
 pub(crate) mod loads;
+mod measurement;
 pub(crate) mod nodes;
 pub(crate) mod offline;
 pub(crate) mod partition_queries;

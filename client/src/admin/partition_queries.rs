@@ -10,7 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_env::Transport;
 use stoa_protocol::added_operations::{AddedKind, AnyKind};
 use stoa_protocol::recent_writes::{EVICTED_THROUGH, RecentWrites, WANTS_EVICTED_THROUGH};
-use stoa_protocol::row_count::{CountPage, CountRequest};
+use stoa_protocol::row_count::{CountPage, CountRequest, FeaturePositions, WITH_VALUES};
 use stoa_protocol::streams::{MarksPage, MarksRequest, StreamMarks};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{LogIndex, PartitionId, RowBatch};
@@ -66,10 +66,23 @@ impl<T: Transport> Group<T> {
     /// If the caller may neither write nor change the feature group, a partition is unavailable, or a node is too old
     /// to count.
     pub async fn count_rows(&self, ttl_us: Option<i64>) -> Result<u64, WriteError> {
+        self.count(ttl_us, &[]).await
+    }
+
+    /// Counts the served rows that have a value for one of the features at these positions.
+    ///
+    /// # Errors
+    /// As for [`Self::count_rows`].
+    pub async fn count_rows_with_values(&self, features: &[u16]) -> Result<u64, WriteError> {
+        // Every row is older than the lowest TTL.
+        self.count(Some(i64::MIN), features).await
+    }
+
+    async fn count(&self, ttl_us: Option<i64>, features: &[u16]) -> Result<u64, WriteError> {
         let (client, group, map) = (self.client(), self.definition(), self.client().map());
         let set = partition_set(&map, group.set)?;
         let requests = Vec::from_iter(set.partitions.iter().map(|of| CountRequest::new(of.id, group.id, ttl_us)));
-        let counts = stream::iter(requests).map(|request| count_partition(client, request));
+        let counts = stream::iter(requests).map(|request| count_partition(client, request, features));
         let counts: Vec<u64> = counts.buffer_unordered(CONCURRENT_PARTITIONS_MAX).try_collect().await?;
         Ok(counts.into_iter().sum())
     }
@@ -117,14 +130,22 @@ impl<T: Transport> Group<T> {
     }
 }
 
-async fn count_partition<T: Transport>(client: &Client<T>, mut request: CountRequest) -> Result<u64, WriteError> {
+async fn count_partition<T: Transport>(
+    client: &Client<T>,
+    request: CountRequest,
+    features: &[u16],
+) -> Result<u64, WriteError> {
+    let mut request = Tagged::from(request);
+    request
+        .fields
+        .set(WITH_VALUES, (!features.is_empty()).then(|| FeaturePositions { all: features.to_vec() }).as_ref());
     let (kind, mut total) = (AnyKind::Added(AddedKind::CountRows), 0);
     loop {
         let (rows, next): CountPage =
-            client.ask_leader(request.partition, kind, &request, PAGE_DEADLINE, Resend::Always).await?;
+            client.ask_leader(request.message.partition, kind, &request, PAGE_DEADLINE, Resend::Always).await?;
         total += rows;
         match next {
-            Some(next) => request.first_hash = next,
+            Some(next) => request.message.first_hash = next,
             None => return Ok(total),
         }
     }

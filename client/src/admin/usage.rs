@@ -32,11 +32,13 @@ pub struct Usage {
     pub training_sets: Vec<String>,
     /// Why readers or training sets may be missing. It is empty if the result is complete.
     pub failures: Vec<String>,
+    /// Those of the failures that can hide a training set.
+    pub training_set_failures: Vec<String>,
 }
 
 impl Usage {
     fn failed(reason: String) -> Self {
-        Self { failures: vec![reason], ..Self::default() }
+        Self { failures: vec![reason.clone()], training_set_failures: vec![reason], ..Self::default() }
     }
 
     fn add(&mut self, other: Self) {
@@ -46,6 +48,7 @@ impl Usage {
         self.training_sets.sort();
         self.training_sets.dedup();
         self.failures.extend(other.failures);
+        self.training_set_failures.extend(other.training_set_failures);
     }
 }
 
@@ -89,7 +92,8 @@ impl<T: Transport> Client<T> {
         let (mut usage, others) = join(self.usage_here(subject, deadline), others).await;
         for (cluster, found) in others {
             let mut found = found.unwrap_or_else(|error| Usage::failed(error.message));
-            found.failures.iter_mut().for_each(|reason| reason.insert_str(0, &format!("cluster {cluster}: ")));
+            let failures = found.failures.iter_mut().chain(&mut found.training_set_failures);
+            failures.for_each(|reason| reason.insert_str(0, &format!("cluster {cluster}: ")));
             usage.add(found);
         }
         usage
@@ -126,7 +130,7 @@ impl<T: Transport> Client<T> {
         match found.await {
             Ok(usage) => usage,
             Err(error) if is_elsewhere(&error) => Usage::default(),
-            Err(error) => Usage::failed(format!("node {node}: {error}")),
+            Err(error) => Usage { failures: vec![format!("node {node}: {error}")], ..Usage::default() },
         }
     }
 }

@@ -174,6 +174,7 @@ fn call_metadata_leader<'a, T: Transport>(
                 AnyKind::Base(Kind::Sync | Kind::Backup | Kind::Histories)
                     | AnyKind::Added(AddedKind::BackupExtended | AddedKind::HoldGroups | AddedKind::ListGenerations)
                     | AnyKind::Added(AddedKind::RecordLoad | AddedKind::ListLoads | AddedKind::GetDataHealth)
+                    | AnyKind::Added(AddedKind::ReviewChange)
             );
             tagged.fields.set(CLIENT_VERSION, states_version.then_some(&SUPPORTED_VERSIONS.1));
             if let (AnyKind::Added(AddedKind::ChangeGeneration), Some(WriteMark::Checked(checks))) =

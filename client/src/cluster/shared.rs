@@ -65,6 +65,7 @@ pub(crate) struct Shared<T> {
     pub(crate) queues: Arc<CoalescingQueues>,
     pub(crate) validity: Validity,
     pub(crate) write_mark: Option<WriteMark>,
+    pub(crate) accepted: stoa_protocol::consequence::Accepted,
     common: Arc<Common<T>>,
 }
 
@@ -192,7 +193,14 @@ impl<T: Transport> Shared<T> {
     }
 
     fn handle(caller: watch::Sender<Caller>, common: Arc<Common<T>>) -> Self {
-        Self { caller, queues: Arc::default(), validity: Validity::default(), write_mark: None, common }
+        Self {
+            caller,
+            queues: Arc::default(),
+            validity: Validity::default(),
+            write_mark: None,
+            accepted: Default::default(),
+            common,
+        }
     }
 
     pub(crate) fn on_behalf(&self, caller: watch::Sender<Caller>) -> Self {
@@ -205,6 +213,7 @@ impl<T: Transport> Shared<T> {
             queues: self.queues.clone(),
             validity,
             write_mark: self.write_mark,
+            accepted: self.accepted,
             common: self.common.clone(),
         }
     }

@@ -8,6 +8,7 @@ use stoa_env::Transport;
 use stoa_protocol::MapVersion;
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
+use stoa_protocol::consequence::Consequence;
 use stoa_protocol::extension::Extended;
 use stoa_protocol::versions::CATALOG_VERSION;
 
@@ -24,6 +25,8 @@ const APPLY_DEADLINE: Duration = Duration::from_secs(30);
 pub struct Planned {
     /// What [`apply`] would change.
     pub changes: Changes,
+    /// What it would destroy or break.
+    pub consequences: Vec<Consequence>,
     /// Messages for the user.
     pub warnings: Vec<String>,
 }
@@ -40,6 +43,8 @@ pub struct Applied {
     pub deleted: usize,
     /// The rows and checkpoints deleted, by the name of their definition.
     pub losses: BTreeMap<String, Loss>,
+    /// What was destroyed or broken.
+    pub consequences: Vec<Consequence>,
     /// The resulting catalog version.
     pub version: MapVersion,
     /// Messages for the user.
@@ -48,7 +53,15 @@ pub struct Applied {
 
 impl Applied {
     fn nothing(unchanged: usize, version: MapVersion) -> Self {
-        Self { defined: 0, unchanged, deleted: 0, losses: BTreeMap::new(), version, warnings: Vec::new() }
+        Self {
+            defined: 0,
+            unchanged,
+            deleted: 0,
+            losses: BTreeMap::new(),
+            consequences: Vec::new(),
+            version,
+            warnings: Vec::new(),
+        }
     }
 }
 
@@ -59,6 +72,7 @@ pub async fn plan(
     delete: Delete,
 ) -> anyhow::Result<Planned> {
     let mut changes = Changes::find_extended(client, wanted, delete).await?;
+    let assessment = review_changes(client, &mut changes, REVIEW_DEADLINE).await;
     let mut warnings = Vec::new();
     if !changes.is_empty() {
         let request = changes.request_extended();
@@ -69,11 +83,13 @@ pub async fn plan(
         changes.fan_outs = Box::pin(FanOut::of_views(client, &changes)).await;
         warnings.extend(changes.fan_outs.iter().filter_map(|(view, fan_out)| fan_out.warning(view)));
     }
-    warnings.extend(review_changes(client, &changes, REVIEW_DEADLINE).await);
-    Ok(Planned { changes, warnings })
+    let consequences = assessment.consequences().cloned().collect();
+    warnings.extend(assessment.review.warnings);
+    Ok(Planned { changes, consequences, warnings })
 }
 
-/// Applies definitions atomically. [`crate::confirm_nodes`] waits for the change to reach every node.
+/// Applies definitions atomically, unless that has consequences which `client` does not [accept](Client::accepting).
+/// [`crate::confirm_nodes`] waits for the change to reach every node.
 pub async fn apply(
     client: &Client<impl Transport>,
     wanted: Extended<Vec<Definition>>,
@@ -84,9 +100,12 @@ pub async fn apply(
         let (defined, unchanged) = (answer.created as usize, answer.unchanged as usize);
         return Ok(Applied { defined, ..Applied::nothing(unchanged, answer.version) });
     }
-    let changes = Changes::find_extended(client, wanted, delete).await?;
+    let mut changes = Changes::find_extended(client, wanted, delete).await?;
     let [created, changed, deleted, unchanged] = changes.counts();
-    let mut warnings = review_changes(client, &changes, REVIEW_DEADLINE).await;
+    let assessment = review_changes(client, &mut changes, REVIEW_DEADLINE).await;
+    assessment.check()?;
+    let consequences = assessment.consequences().cloned().collect();
+    let mut warnings = assessment.review.warnings;
     if changes.is_empty() {
         return Ok(Applied { warnings, ..Applied::nothing(unchanged, client.catalog_version()) });
     }
@@ -95,7 +114,15 @@ pub async fn apply(
     let version = client.change_extended(&request, APPLY_DEADLINE).await?.version;
     warnings.extend(erasure_warnings(client, &request.base.definitions).await);
     warnings.extend(rebuild_warnings(client, &changes).await);
-    Ok(Applied { defined: created + changed, unchanged, deleted, losses: changes.losses(), version, warnings })
+    Ok(Applied {
+        defined: created + changed,
+        unchanged,
+        deleted,
+        losses: changes.losses(),
+        consequences,
+        version,
+        warnings,
+    })
 }
 
 /// Whether the cluster version allows change requests. It may not during an upgrade, or just after bootstrap.

@@ -9,7 +9,8 @@ use stoa_env::Transport;
 use stoa_protocol::about::{About, DefinitionId, Subject};
 use stoa_protocol::catalog::{Definition, GroupDefinition};
 use stoa_protocol::change::{ChangeRequest, Precondition};
-use stoa_protocol::extension::options::{AllowOverlap, Documentation, OfflineOnly, StreamName};
+use stoa_protocol::consequence::Consequence;
+use stoa_protocol::extension::options::{AllowOverlap, Documentation, StreamName};
 use stoa_protocol::extension::{Extended, Extension, Extensions, replacements};
 use stoa_protocol::history::{HistoryDefinition, HistorySetting};
 use stoa_protocol::map::SHARED_POOL;
@@ -17,9 +18,9 @@ use stoa_protocol::memory_quota::MemoryQuota;
 use stoa_protocol::source::SourceDefinition;
 use stoa_protocol::view::ViewDefinition;
 
-use crate::Loss;
 use crate::fan_out::FanOut;
 use crate::line_diff::differences;
+use crate::{ConsequenceJson, Loss};
 
 /// Whether to delete the definitions that the files omit from the projects they define.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +39,8 @@ pub enum Delete {
 struct Pair {
     before: Document,
     after: Document,
-    loss: Option<Loss>,
+    /// Those that were measured, even if they are harmless.
+    consequences: Vec<Consequence>,
 }
 
 /// The definitions that are written as one YAML document.
@@ -63,6 +65,10 @@ pub struct Change {
     /// Present if the change deletes rows or Kafka checkpoints.
     #[serde(skip_serializing_if = "Option::is_none")]
     loss: Option<Loss>,
+    /// What it destroys or breaks. Each kind must be accepted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    consequences: Vec<ConsequenceJson>,
 }
 
 /// The differences between a set of definitions and the catalog.
@@ -149,25 +155,9 @@ impl Changes {
                 }
             }
         }
-        let mut found = Self { pairs, wanted, fan_outs: BTreeMap::new() };
+        let found = Self { pairs, wanted, fan_outs: BTreeMap::new() };
         if delete == Delete::Some {
             found.check_keeps_a_group()?;
-        }
-        for (id, Pair { before, after, loss }) in &mut found.pairs {
-            if let (DefinitionId::Of(Subject::Group(name)), Some(_)) = (id, &before.definition)
-                && after.extensions.has::<OfflineOnly>()
-                && !before.extensions.has::<OfflineOnly>()
-            {
-                *loss = Some(Box::pin(Loss::of_going_offline(client, &name.to_string())).await);
-            } else if let Some(source) = &before.definition
-                && StreamName::of(&before.extensions) != StreamName::of(&after.extensions)
-            {
-                *loss = Box::pin(Loss::of_change(client, source, None)).await;
-            } else if let Some(before) = &before.definition
-                && after.definition.as_ref() != Some(before)
-            {
-                *loss = Box::pin(Loss::of_change(client, before, after.definition.as_ref())).await;
-            }
         }
         Ok(found)
     }
@@ -204,15 +194,12 @@ impl Changes {
         })
     }
 
-    /// The views and feature groups that are deleted.
-    pub(crate) fn deleted_views_and_groups(&self) -> Vec<Subject> {
-        let deleted = self.pairs.iter().filter(|(_, pair)| pair.is_deleted() && !pair.is_new());
-        deleted
-            .filter_map(|(id, _)| match id {
-                DefinitionId::Of(subject @ (Subject::View(_) | Subject::Group(_))) => Some(subject.clone()),
-                _ => None,
-            })
-            .collect()
+    /// Assigns each consequence to the definition that causes it.
+    pub(crate) fn set_consequences<'a>(&mut self, consequences: impl Iterator<Item = &'a Consequence>) {
+        let mut pairs = BTreeMap::from_iter(self.pairs.iter_mut().map(|(id, pair)| (id.to_string(), pair)));
+        for consequence in consequences {
+            pairs.entry(consequence.subject.clone()).and_modify(|pair| pair.consequences.push(consequence.clone()));
+        }
     }
 
     /// The views that are created or changed.
@@ -311,7 +298,7 @@ impl Changes {
                 _ => ('~', differences(&document(&pair.before), &document(&pair.after))),
             };
             out += &format!("{sign} {id}\n{lines}");
-            out.extend(pair.loss.iter().map(|loss| format!("    ! {loss}\n")));
+            out.extend(pair.harms().map(|consequence| format!("    ! {}\n", consequence.message)));
             out.extend(self.fan_outs.get(id).map(|fan_out| format!("    {fan_out}\n")));
             out.extend(
                 pair.after
@@ -338,7 +325,8 @@ impl Changes {
             name: id.to_string(),
             before: text(&pair.before),
             after: text(&pair.after),
-            loss: pair.loss.clone(),
+            loss: Loss::among(&pair.consequences),
+            consequences: ConsequenceJson::all(pair.harms()),
         })
         .collect()
     }
@@ -350,7 +338,7 @@ impl Changes {
 
     /// The sources that read their records differently, and keep their checkpoints.
     pub(crate) fn corrected_sources(&self) -> Vec<&SourceDefinition> {
-        let kept = self.pairs.values().filter(|pair| pair.is_changed() && pair.loss.is_none());
+        let kept = self.pairs.values().filter(|pair| pair.is_changed() && pair.consequences.is_empty());
         let mapping = |source: &SourceDefinition, options: &Extensions| {
             let mut source = source.clone();
             (source.description, source.dead_letter_topic) = Default::default();
@@ -370,7 +358,7 @@ impl Changes {
 
     /// The rows and checkpoints that the changes delete, by the name of their definition.
     pub fn losses(&self) -> BTreeMap<String, Loss> {
-        self.pairs.iter().filter_map(|(id, pair)| pair.loss.clone().map(|loss| (id.to_string(), loss))).collect()
+        self.pairs.iter().filter_map(|(id, pair)| Some((id.to_string(), Loss::among(&pair.consequences)?))).collect()
     }
 
     /// The catalog's current YAML document for each definition that was compared.
@@ -395,6 +383,10 @@ impl Pair {
             None => return self.after.about.clone_from(&self.before.about),
         };
         self.after.about = (!metadata.is_empty()).then_some(metadata);
+    }
+
+    fn harms(&self) -> impl Iterator<Item = &Consequence> {
+        self.consequences.iter().filter(|consequence| !consequence.is_harmless())
     }
 
     fn is_new(&self) -> bool {

@@ -18,7 +18,7 @@ mod apply;
 mod changes;
 mod checks;
 mod confirm;
-mod dependents;
+mod consequences;
 mod error;
 mod extensions;
 mod fan_out;
@@ -31,7 +31,6 @@ mod line_diff;
 mod logging;
 #[cfg(test)]
 mod lookup_tests;
-mod loss;
 mod memory;
 mod node;
 mod on_demand;
@@ -46,17 +45,16 @@ mod views;
 pub use apply::{Applied, Planned, apply, plan};
 pub use changes::{Change, Changes, Delete};
 pub use confirm::{UnconfirmedCluster, confirm_clusters, confirm_nodes};
-pub use dependents::Dependents;
+pub use consequences::{ConsequenceJson, Loss};
 pub use error::{DefinitionError, DefinitionErrors};
 pub use files::in_order;
 pub use files::{Input, load_files, load_files_extended, load_inputs};
 pub use logging::remove_logs;
-pub use loss::Loss;
 pub use memory::memory_warnings;
 pub use parse::{
     DEFINITIONS_BYTES_MAX, DOCUMENTS_MAX, load_definitions, parse_admitted, parse_definitions, parse_extended,
 };
-pub use review::{REVIEW_DEADLINE, review_changes, review_drop};
+pub use review::{REVIEW_DEADLINE, review_changes};
 pub use size::ParsedSize;
 pub use sources::parse_start;
 pub use stoa_catalog::{

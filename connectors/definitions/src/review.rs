@@ -1,57 +1,43 @@
-//! Asks the cluster what a change does to access and to readers. A failed review does not stop the change, which may be
-//! the remedy for an incident, so the failure becomes a warning.
+//! Asks the cluster what a change would destroy, and what it would do to access.
 
 use std::time::Duration;
 
-use stoa_client::{AdminError, Client, Droppable};
+use stoa_client::{AdminError, Assessment, Client};
 use stoa_env::Transport;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::ChangeRequest;
-use stoa_protocol::review::{Review, ReviewRequest, ReviewedChange, WARNINGS_MAX};
+use stoa_protocol::review::{ReviewRequest, ReviewedChange};
 
-use crate::{Changes, Dependents};
+use crate::Changes;
 
 /// Long enough for a leader election.
 pub const REVIEW_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Warnings about the views that lose a grant or that the caller may not read, about grants and `personal` marks that
-/// have no effect, and about the [`Dependents`] of what is deleted. Call it before the changes are applied.
-pub async fn review_changes(client: &Client<impl Transport>, changes: &Changes, deadline: Duration) -> Vec<String> {
-    let mut warnings = review_access(client, changes, deadline).await;
-    let dependents = Dependents::of_all(client, &changes.deleted_views_and_groups(), deadline).await;
-    let mut found = dependents.iter().flat_map(Dependents::warnings);
-    warnings.extend(found.by_ref().take(WARNINGS_MAX).cloned());
-    let more = found.count();
-    warnings.extend((more > 0).then(|| format!("{more} more warnings are about the use of deleted definitions")));
-    warnings
-}
-
-async fn review_access(client: &Client<impl Transport>, changes: &Changes, deadline: Duration) -> Vec<String> {
-    let (subjects, mut request) =
-        (Vec::from_iter(changes.wanted().iter().filter_map(marked)), changes.request_extended());
-    // The cluster applies the change to a copy of its catalog, which is wasted on one that cannot affect access.
-    if request.base.gone.is_empty() && !request.base.definitions.iter().any(can_affect_access) {
+/// Assesses changes before they are applied, and adds their consequences to them. Its warnings are about the views that
+/// lose a grant or that the caller may not read, and about grants and `personal` marks that have no effect.
+///
+/// A review that does not complete does not stop the change, which may be the remedy for an incident. The cluster still
+/// refuses a change whose consequences were not accepted.
+pub async fn review_changes(client: &Client<impl Transport>, changes: &mut Changes, deadline: Duration) -> Assessment {
+    let subjects = Vec::from_iter(changes.wanted().iter().filter_map(marked));
+    let mut request = changes.request_extended();
+    // The cluster applies the change to a copy of its catalog, which is wasted on one that only adds harmless things.
+    let [_, changed, deleted, _] = changes.counts();
+    if changed + deleted == 0 && !request.base.definitions.iter().any(can_affect_access) {
         if subjects.is_empty() {
-            return Vec::new();
+            return Assessment::default();
         }
         request = ChangeRequest { definitions: Vec::new(), gone: Vec::new(), seen: Vec::new() }.into();
     }
     let request = ReviewRequest::Change(ReviewedChange::new(subjects, request));
-    or_warning(Box::pin(client.review(&request, deadline)).await).warnings
-}
-
-/// The views of other projects that a drop affects. Call it before the drop.
-pub async fn review_drop(client: &Client<impl Transport>, what: &Droppable, deadline: Duration) -> Review {
-    or_warning(Box::pin(client.review_drop(what, deadline)).await)
-}
-
-fn or_warning(review: Result<Review, AdminError>) -> Review {
-    review.unwrap_or_else(|error| {
-        let mut review = Review::default();
-        review.warnings.push(format!("the effects on grants and `personal` marks could not be checked: {error}"));
-        review
-    })
+    let mut assessment = Box::pin(client.assess(&request, deadline)).await;
+    let is_warning = |error: &mut AdminError| changes.is_empty() || !matches!(error, AdminError::Rejected { .. });
+    if let Some(error) = assessment.failure.take_if(is_warning) {
+        assessment.review.warnings.push(format!("the effects of the change could not be checked: {error}"));
+    }
+    changes.set_consequences(assessment.measured());
+    assessment
 }
 
 /// The project or feature group whose `personal` marks a definition can set or weaken.

@@ -38,9 +38,6 @@ pub const RELOAD_TABLE: &str = "Load the table once with --replace instead of --
 pub(crate) const NULLS_NOTE: &str =
     "the table lacks some features, so removed keys keep those and get null for the others";
 
-const TIES: &str = "the table has rows with the same key and event time but different values, and compaction can \
-    change which one wins; delete all but one, or give them different event times";
-
 /// The files of a table version, as `python/package/stoa/offline/_delta/listing.py` lists them.
 #[derive(Debug, Deserialize)]
 pub struct Table {
@@ -109,8 +106,8 @@ pub struct TableRead {
     pub reading: u64,
     /// Rows of the source that remove a key.
     pub rows_removed: u64,
-    /// Set if the result depends on the order of the table's files.
-    pub warning: Option<&'static str>,
+    /// The rows of that version, if any key is removed.
+    pub rows_left: u64,
 }
 
 /// A table whose columns fit a feature group.
@@ -145,14 +142,20 @@ impl Table {
 }
 
 impl TableReader<'_> {
-    /// The files to load: those of the snapshot, or the changes since an earlier load.
-    pub fn read(&self, since: Option<Since>, notes: &mut Vec<String>) -> Result<(Vec<DataFile>, TableRead), LoadError> {
+    /// The files to load: those of the snapshot, or the changes since an earlier load. The last result describes a key
+    /// that has different rows with the same event time in them.
+    pub fn read(
+        &self,
+        since: Option<Since>,
+        notes: &mut Vec<String>,
+    ) -> Result<(Vec<DataFile>, TableRead, Option<String>), LoadError> {
         notes.extend_from_slice(&self.table.notes);
         let (mut files, removed) = match since {
             Some(since) => self.changes(since, notes)?,
             None => (self.snapshot()?, Vec::new()),
         };
         let rows_removed = removed.iter().map(DataFile::rows).sum();
+        let rows_left = if rows_removed > 0 { self.snapshot()?.iter().map(DataFile::rows).sum() } else { 0 };
         let is_whole = self.columns.features.len() == self.group.writable_features().count();
         if rows_removed > 0 && !is_whole {
             notes.push(NULLS_NOTE.into());
@@ -160,7 +163,6 @@ impl TableReader<'_> {
         files.retain(|file| file.rows() > 0);
         DataFile::read_in_order(&mut files);
         let tie = ties::find(self, &files)?;
-        notes.extend(tie.iter().map(|rows| format!("{rows} have the same event time; either can win")));
         let op = if is_whole { RowOp::Delete } else { RowOp::Upsert };
         files
             .extend(removed.into_iter().filter(|file| file.rows() > 0).map(|file| file.into_removal(self.columns, op)));
@@ -172,8 +174,9 @@ impl TableReader<'_> {
                 has_all_rows: since.is_none_or(|since| self.why_all_rows(since).is_some()),
                 reading: self.reading(),
                 rows_removed,
-                warning: tie.map(|_| TIES),
+                rows_left,
             },
+            tie,
         ))
     }
 

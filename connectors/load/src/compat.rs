@@ -8,14 +8,7 @@ use stoa_env::Transport;
 pub use crate::input_stats::InputStats as Survey;
 pub use crate::report::RowOutcomes as Fates;
 pub use crate::sender::{BatchFailure as LaneFailure, BatchSender as Lanes};
-use crate::{Job, LoadFailure, Rebuild};
-
-#[doc(hidden)]
-impl<T: Transport> Job<T> {
-    pub async fn check_room(&mut self, input: &Survey) -> Result<(), LoadFailure> {
-        self.check_memory(input).await
-    }
-}
+use crate::{LoadFailure, Rebuild};
 
 #[doc(hidden)]
 impl<T: Transport> Rebuild<T> {

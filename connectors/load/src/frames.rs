@@ -11,6 +11,7 @@ use futures_util::{StreamExt, stream};
 use stoa_client::pipeline::BATCHES_IN_FLIGHT_MAX;
 use stoa_client::{Group, GroupWriter, OnLostAnswer, WriteError, WriterOptions};
 use stoa_env::Transport;
+use stoa_files::OrderCheck;
 use stoa_protocol::{FeatureGroup, PartitionId};
 
 use super::classifier::{ERASED, RowClassifier, has_erased};
@@ -70,7 +71,7 @@ pub async fn run_frame_job<T: Transport>(
     progress: Arc<dyn Progress>,
 ) -> Result<(LoadReport, JobReport), LoadFailure> {
     let is_small = frame.rows() <= FRAME_ROWS_DIRECT_MAX.min(request.rows_per_batch) as u64;
-    if is_small && request.name.is_none() && options.replace.is_none() {
+    if is_small && request.name.is_none() && !options.replace {
         let report = write_directly(group, frame, request, &*progress).await?;
         let has_history = report.rows_not_served() > 0 && group.client().has_history(group.definition().id).await;
         return Ok((report, JobReport { has_history, ..JobReport::default() }));
@@ -106,7 +107,8 @@ async fn write_directly<T: Transport>(
     let mut source = SourceFile::of_frame(frame.clone(), &request.file, group.definition(), options)?;
     source.set_checker(group.checker().clone());
     let mut report = LoadReport { began_us: request.at_us.is_none().then_some(now_us), ..LoadReport::of(&source) };
-    let batches = batches_of(group, &source, progress, &mut report)?;
+    let mut order = source.order_check()?;
+    let batches = batches_of(group, &source, &mut order, progress, &mut report)?;
     let results = source.check_results();
     progress.check_results(&results);
     group.report_checks(&results).await;
@@ -114,6 +116,7 @@ async fn write_directly<T: Transport>(
     if report.rows_bad > 0 && request.on_bad == OnBad::Abort {
         return Err(LoadFailure::BadRows(Box::new(report)));
     }
+    order.finish()?;
     // The rows have their event times, so sending one twice undoes nothing newer.
     let options = WriterOptions { deadline: BATCH_DEADLINE, session: None, on_lost_answer: OnLostAnswer::Resend };
     let writer = group.writer(&[], options).map_err(LoadFailure::Group)?;
@@ -150,6 +153,7 @@ async fn write_directly<T: Transport>(
 fn batches_of<T: Transport>(
     group: &Group<T>,
     source: &SourceFile,
+    order: &mut OrderCheck<'_>,
     progress: &dyn Progress,
     report: &mut LoadReport,
 ) -> Result<BTreeMap<PartitionId, Vec<ReadyBatch>>, LoadError> {
@@ -157,6 +161,7 @@ fn batches_of<T: Transport>(
     let mut ready = Vec::new();
     for chunk in source.column_chunks()? {
         let chunk = chunk?;
+        order.add(&chunk);
         ready.extend(batcher.push(&chunk));
         progress.bad_rows(&chunk.bad);
         report.add_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);

@@ -1,7 +1,9 @@
 //! Measures an input while it is checked.
 
+use std::collections::BTreeSet;
+
 use stoa_files::{ColumnChunk, variable_bytes};
-use stoa_protocol::FixedSet;
+use stoa_protocol::{FixedSet, ValueColumn};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::estimate::{ValueSizer, slot_bytes};
@@ -22,6 +24,8 @@ pub struct InputStats {
     /// The same for their keys, if those have a variable length.
     pub key_memory: u64,
     sizer: ValueSizer,
+    /// The positions of the features for which some row has a value.
+    pub features: BTreeSet<u16>,
     /// The hashes of the keys with a live row that have at least `level` leading zeros.
     pub sample: FixedSet<u64>,
     /// 0 if the sample has all keys.
@@ -35,6 +39,7 @@ impl InputStats {
         (self.rows, self.bytes) = (self.rows + other.rows, self.bytes + other.bytes);
         self.value_memory += other.value_memory;
         self.key_memory += other.key_memory;
+        self.features.extend(&other.features);
         self.sample.extend(&other.sample);
         self.raise(self.level.max(other.level));
         self.limit(SAMPLE_MAX);
@@ -47,7 +52,11 @@ impl InputStats {
         }
     }
 
-    pub(super) fn add(&mut self, ColumnChunk { rows, .. }: &ColumnChunk, expired_before_us: i64) {
+    /// `features` has the position of each column.
+    pub(super) fn add(&mut self, ColumnChunk { rows, .. }: &ColumnChunk, features: &[u16], expired_before_us: i64) {
+        let has_value = |column: &ValueColumn| (0..column.len()).any(|row| column.is_valid(row));
+        self.features
+            .extend(features.iter().zip(&rows.columns).filter(|(_, column)| has_value(column)).map(|(at, _)| at));
         self.rows += rows.event_times.len() as u64;
         self.bytes += variable_bytes(rows).iter().sum::<usize>() as u64;
         self.value_memory += self.sizer.bytes(rows);

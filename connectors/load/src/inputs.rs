@@ -11,7 +11,7 @@ use super::data_age::DataAge;
 use super::repeat::Repeat;
 use super::{
     BadRow, InputStats, Job, JobOptions, JobReport, LoadFailure, LoadReport, OnBad, OpenLoad, Progress, Replaced,
-    Silent, details, load_checker,
+    Silent, Tolerance, details, load_checker,
 };
 
 /// The result of [`run_job`].
@@ -82,13 +82,13 @@ pub async fn run_job<T: Transport>(
 /// If the replacement would be refused.
 pub async fn preview_replacement<T: Transport>(
     mut inputs: Vec<OpenLoad<T>>,
-    max_shrink: f64,
+    tolerance: Tolerance,
 ) -> Result<Replaced, LoadFailure> {
     let mut stats = InputStats::default();
     for input in &mut inputs {
         stats.merge(&input.scan(Arc::new(Silent)).await?);
     }
-    Replaced::preview(&inputs[0].group, &stats, max_shrink).await
+    Replaced::preview(&inputs[0].group, &stats, tolerance).await
 }
 
 async fn write_all<T: Transport>(
@@ -100,10 +100,10 @@ async fn write_all<T: Transport>(
 ) -> Result<(), LoadFailure> {
     let quiet: Arc<dyn Progress> = Arc::new(WithoutBadRows(progress.clone()));
     // The remaining inputs of a resumed load would overlap the events of its first ones.
-    let may_overlap = job.needs_rows() && options.replace.is_none() && !options.force && !options.is_small;
+    let may_overlap = job.needs_rows() && !options.replace && !options.force && !options.is_small;
     let mut checks_overlap = may_overlap && !Box::pin(job.has_written_events()).await?;
     let (mut stats, mut checks) = (InputStats::default(), Vec::new());
-    let (replaces, enforces_checks) = (options.replace.is_some(), !job.was_completed());
+    let (replaces, enforces_checks) = (options.replace, !job.was_completed());
     // A check that is newer than a completed load must not fail its retry.
     let checker = if enforces_checks || (job.row_filter != 0 && !replaces) {
         load_checker(&job.group, replaces)
@@ -119,7 +119,7 @@ async fn write_all<T: Transport>(
         if let Some(time_us) = job.fixed_time_us() {
             input.set_load_time(time_us).await?;
         }
-        if aborts || replaces || has_mostly || !job.needs_rows() {
+        if aborts || replaces || has_mostly || !job.needs_rows() || input.source().needs_order_check() {
             progress.begin_input(&input.request.file);
             let progress = if aborts || !job.needs_rows() { progress.clone() } else { quiet.clone() };
             stats.merge(&input.scan(progress).await?);
@@ -158,7 +158,7 @@ async fn write_all<T: Transport>(
         *current = Some(at);
         return Err(failure);
     }
-    job.check_memory(&stats).await?;
+    job.check_input(&stats).await?;
     job.data_age = Box::pin(DataAge::of_inputs(job, inputs)).await;
     let sessions = Vec::from_iter(inputs.iter().map(|input| input.session_prefix(job)));
     let mut earlier = Vec::new();
@@ -167,8 +167,8 @@ async fn write_all<T: Transport>(
         *current = Some(at);
         progress.begin_input(&input.request.file);
         let table = input.table.clone().filter(|_| job.needs_rows());
-        if let Some(table) = table.as_ref().filter(|_| options.replace.is_none()) {
-            input.check_changes().await?;
+        if let Some(table) = table.as_ref().filter(|_| !options.replace) {
+            input.check_changes(options.tolerance).await?;
             table.begin(job.target()).await?;
         }
         *has_begun = true;

@@ -22,7 +22,7 @@ use super::repeat::{Repeat, finished_run};
 use super::replacement::Replacement;
 use super::report::DIFFERS;
 use super::run::{check_load_time, partitions_of};
-use super::{InputStats, LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, Replaced, details};
+use super::{InputStats, LoadError, LoadFailure, LoadReport, LoadRequest, OnBad, Replaced, Tolerance, details};
 
 /// How long a load waits for an optional field of its record. It must not depend on the metadata group.
 pub(super) const RECORD_LIMIT: Duration = Duration::from_secs(3);
@@ -31,8 +31,10 @@ pub(super) const RECORD_LIMIT: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct JobOptions {
-    /// Replaces all rows, unless the feature group would lose more than this fraction of them.
-    pub replace: Option<f64>,
+    /// Replaces all rows.
+    pub replace: bool,
+    /// What a replacement, or a load of changes, may remove.
+    pub tolerance: Tolerance,
     /// For a replacement with the rows that history has for this time.
     pub as_of_us: Option<i64>,
     /// Writes a finished load again even if that changes nothing, unless it applies only once or replaces.
@@ -76,7 +78,7 @@ pub struct Job<T: Transport> {
     pub(super) checks: CheckResults,
     /// Whether checks can refuse it.
     needs_checks: bool,
-    max_shrink: f64,
+    tolerance: Tolerance,
     changes: Option<TableRead>,
     pub(super) record: RunningLoad<T>,
     pub(super) replacement: Option<Replacement<T>>,
@@ -106,7 +108,7 @@ impl<T: Transport> Job<T> {
         let group = marked.as_ref().unwrap_or(group);
         let (client, identity) = (group.client(), identity_of(request, content, options));
         let mode = match (options.replace, options.changes) {
-            (Some(_), _) => LoadMode::Replace,
+            (true, _) => LoadMode::Replace,
             (_, Some(_)) => LoadMode::Changes,
             _ => LoadMode::Merge,
         };
@@ -127,7 +129,7 @@ impl<T: Transport> Job<T> {
         if row_filter != 0 {
             details::set(&mut load, details::ROW_FILTER, &row_filter);
         }
-        let (record, max_shrink) = (client.begin_load(load).await, options.replace.unwrap_or(1.0));
+        let record = client.begin_load(load).await;
         let mut job = Self {
             group: group.clone(),
             request: request.clone(),
@@ -138,7 +140,7 @@ impl<T: Transport> Job<T> {
             row_filter,
             checks: CheckResults::default(),
             needs_checks: options.as_of_us.is_none() && checks.fingerprint() != 0,
-            max_shrink,
+            tolerance: options.tolerance,
             changes: options.changes,
             record,
             replacement: None,
@@ -147,7 +149,7 @@ impl<T: Transport> Job<T> {
             first_session_us: i64::MAX.into(),
             finished: None,
         };
-        if options.replace.is_some() {
+        if options.replace {
             let fill = match options.as_of_us {
                 Some(as_of_us) => Fill::new(Cause::History, identity, as_of_us),
                 None => Fill::new(Cause::Replace, identity, client.cluster_time_us().await),
@@ -161,7 +163,7 @@ impl<T: Transport> Job<T> {
         } else if job.once().is_some() {
             job.finished = finished_run(group, identity).await;
         }
-        if options.replace.is_none() && job.needs_rows() {
+        if !options.replace && job.needs_rows() {
             let wait = Box::pin(await_leader_clocks(group, job.record_id()));
             if let Ok(Some(())) = stoa_env::timeout(RECORD_LIMIT, wait).await {
                 job.record.update(|load| details::set(load, details::EXACT_START, &true));
@@ -185,13 +187,13 @@ impl<T: Transport> Job<T> {
         self.finished.is_some() || self.replacement.as_ref().is_some_and(|replacement| replacement.staged.is_none())
     }
 
-    /// Checks that there is memory for a replacement, and discards previous generations if its quota needs that.
+    /// Checks the input of a replacement, and discards previous generations if its quota needs that.
     ///
     /// # Errors
-    /// If there is not.
-    pub async fn check_memory(&mut self, input: &InputStats) -> Result<(), LoadFailure> {
+    /// If it would clear a feature, or there is no memory for it.
+    pub async fn check_input(&mut self, input: &InputStats) -> Result<(), LoadFailure> {
         match self.replacement.as_mut().filter(|replacement| replacement.needs_rows()) {
-            Some(replacement) => Box::pin(replacement.check_memory(input, self.max_shrink)).await,
+            Some(replacement) => Box::pin(replacement.check_input(input, self.tolerance)).await,
             None => Ok(()),
         }
     }
@@ -279,7 +281,9 @@ impl<T: Transport> Job<T> {
             failure = refused(self.group.definition(), why);
         }
         match &failure {
-            LoadFailure::File(LoadError::Csv { .. }) | LoadFailure::BadRows(_) => self.cancel(total).await,
+            LoadFailure::File(LoadError::Csv { .. }) | LoadFailure::BadRows(_) | LoadFailure::Unaccepted(_) => {
+                self.cancel(total).await
+            }
             LoadFailure::Group(WriteError::Group { error, .. }) if error.code.class() == ErrorClass::Reject => {
                 self.cancel(total).await;
             }
@@ -340,7 +344,7 @@ impl<T: Transport> Job<T> {
                 format!("nothing was replaced: the input has {valid} valid rows, but the cluster received {received}");
             return Err(refused(self.group.definition(), why));
         }
-        replacement.switch(received, self.max_shrink).await
+        replacement.switch(received, self.tolerance).await
     }
 
     async fn end(self, total: &LoadReport, outcome: LoadOutcome) -> Result<(), AdminError> {
@@ -371,7 +375,7 @@ fn identity_of(request: &LoadRequest, content: u128, options: &JobOptions) -> u6
     xxh3_64(&bytes)
 }
 
-/// [`LoadFailure`] is exhaustive, so a refusal uses the variant for unusable input.
+/// A refusal that no acceptance can override uses the variant for unusable input.
 pub(super) fn refused(group: &FeatureGroup, why: String) -> LoadFailure {
     LoadError::Csv { path: group.full_name().into(), why }.into()
 }

@@ -178,8 +178,11 @@ impl<T: Transport> OpenLoad<T> {
     ///
     /// # Errors
     /// If one would, or the cluster cannot be asked.
-    pub async fn check_changes(&mut self) -> Result<(), LoadFailure> {
+    pub async fn check_changes(&mut self, tolerance: super::Tolerance) -> Result<(), LoadFailure> {
         let Some(table) = &self.table else { return Ok(()) };
+        if let Some(read) = self.source.table() {
+            tolerance.check_changes(self.group(), table, read)?;
+        }
         let check =
             super::reinserts::check(&self.group, table, &self.request, self.source.clone(), self.session.now_us);
         self.report.notes.extend(Box::pin(check).await?);
@@ -233,12 +236,19 @@ impl<T: Transport> OpenLoad<T> {
         let (source, mut report, now_us) = (self.source.clone(), self.report.clone(), self.session.now_us);
         let (served_from_us, expired_before_us) =
             (served_from_us(self.group(), now_us), self.group().expired_before(now_us));
+        let aborts = self.request.on_bad == OnBad::Abort;
         let check = move || {
-            let mut stats = InputStats::default();
+            let (mut stats, mut order) = (InputStats::default(), source.order_check()?);
+            let features = source.features();
             let found = check_chunks(&source, &*progress, |chunk| {
-                stats.add(chunk, served_from_us);
+                stats.add(chunk, &features, served_from_us);
+                order.add(chunk);
                 report.add_event_times(&chunk.rows.event_times, expired_before_us);
             })?;
+            // Invalid rows are reported first.
+            if !(aborts && found.rows_bad > 0) {
+                order.finish()?;
+            }
             report.add_rows(found.rows_read, found.rows_bad, found.bad);
             Ok::<_, LoadError>((report, stats))
         };

@@ -203,7 +203,7 @@ impl Part {
                     return Ok(None);
                 }
             } else {
-                self.stats.add(&chunk, served_from_us(target, *now_us));
+                self.stats.add(&chunk, &source.features(), served_from_us(target, *now_us));
                 self.report.add_event_times(&chunk.rows.event_times, target.expired_before(*now_us));
             }
             bad.extend(chunk.bad.into_iter().map(|row| BadRow { line: first + row.line, ..row }));

@@ -15,10 +15,8 @@ use super::job::{failed, refused};
 use super::later_loads::LaterLoads;
 use super::repeat::{renews_ttl, replaced_since};
 use super::sources::await_checkpoints;
-use super::{InputStats, LoadFailure, LoadRequest, OnBad, memory_check, quota};
+use super::{InputStats, LoadFailure, LoadRequest, OnBad, Tolerance, memory_check, quota};
 
-/// The default for the fraction of its rows that a feature group may lose in a replacement.
-pub const MAX_SHRINK: f64 = 0.5;
 /// A replacement starts over if its staged rows have used up more than one in this many parts of their TTL.
 const TTL_PARTS: i64 = 20;
 
@@ -36,29 +34,17 @@ impl Replaced {
     /// Runs the checks of a replacement, and changes nothing.
     ///
     /// # Errors
-    /// If the feature group would shrink too much, memory is short, or a source is behind.
+    /// If the feature group would shrink too much or lose the values of a feature, memory is short, or a source is behind.
     pub async fn preview<T: Transport>(
         group: &Group<T>,
         input: &InputStats,
-        max_shrink: f64,
+        tolerance: Tolerance,
     ) -> Result<Self, LoadFailure> {
         let replaced = Self { rows_before: live_rows(group).await?, rows_after: input.keys() };
+        tolerance.check_features(group, input, replaced).await?;
         memory_check::check(group, input, false).await?;
-        replaced.refusal(group.definition(), max_shrink).map_or(Ok(()), Err)?;
+        tolerance.check_rows(group.definition(), replaced)?;
         await_checkpoints(group).await.map(|()| replaced)
-    }
-
-    fn refusal(self, group: &FeatureGroup, max_shrink: f64) -> Option<LoadFailure> {
-        let Self { rows_before, rows_after } = self;
-        let lost = rows_before.saturating_sub(rows_after);
-        (lost > 0 && lost as f64 / rows_before as f64 > max_shrink).then(|| {
-            let enough = (lost * 100).div_ceil(rows_before) as f64 / 100.0;
-            let why = format!(
-                "the input would replace {rows_before} live rows with {rows_after}, so nothing was replaced. If that is \
-                 intended, use --max-shrink {enough}"
-            );
-            refused(group, why)
-        })
     }
 }
 
@@ -125,24 +111,27 @@ impl<T: Transport> Replacement<T> {
         self.staged.as_ref().is_some_and(|staged| staged.definition().is_filling())
     }
 
-    pub async fn check_memory(&mut self, input: &InputStats, max_shrink: f64) -> Result<(), LoadFailure> {
+    pub async fn check_input(&mut self, input: &InputStats, tolerance: Tolerance) -> Result<(), LoadFailure> {
+        let expected = Replaced { rows_before: self.rows_before, rows_after: input.keys() };
+        tolerance.check_features(&self.current, input, expected).await?;
         let room = memory_check::check(&self.current, input, self.is_retry).await?;
         if !room.to_discard.is_empty() {
             // A replacement that is going to be refused must not cost a previous generation.
-            let expected = Replaced { rows_before: self.rows_before, rows_after: input.keys() };
-            expected.refusal(self.current.definition(), max_shrink).map_or(Ok(()), Err)?;
+            tolerance.check_rows(self.current.definition(), expected)?;
         }
         self.notes.extend(room.note.into_iter().chain(quota::discard(&self.current, &room.to_discard).await?));
         Ok(())
     }
 
     /// `input_rows` limits the count in the shrink check, so that concurrent writes cannot hide an empty input.
-    pub async fn switch(&mut self, input_rows: u64, max_shrink: f64) -> Result<Option<Replaced>, LoadFailure> {
+    pub async fn switch(&mut self, input_rows: u64, tolerance: Tolerance) -> Result<Option<Replaced>, LoadFailure> {
         let Some(staged) = &self.staged else { return Ok(None) };
         let (client, definition) = (staged.client(), staged.definition());
         let replaced = Replaced { rows_before: self.rows_before, rows_after: live_rows(staged).await? };
         let own = Replaced { rows_after: replaced.rows_after.min(input_rows), ..replaced };
-        own.refusal(definition, max_shrink).filter(|_| self.needs_rows()).map_or(Ok(()), Err)?;
+        if self.needs_rows() {
+            tolerance.check_rows(definition, own)?;
+        }
         let (sealed, mut activation) =
             (client.seal(definition).await.map_err(failed(definition))?, Activation::default());
         activation.generations.push((definition.id, Some(sealed.position)));

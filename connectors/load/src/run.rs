@@ -84,7 +84,7 @@ impl LoadFailure {
     /// The report up to the failure, if the load had started reading rows.
     pub fn report(&self) -> Option<&LoadReport> {
         match self {
-            Self::File(_) | Self::Group(_) | Self::Session(_) => None,
+            Self::File(_) | Self::Group(_) | Self::Session(_) | Self::Unaccepted(_) => None,
             Self::BadRows(report) | Self::Interrupted { report, .. } | Self::Write { report, .. } => Some(report),
         }
     }
@@ -106,6 +106,9 @@ pub enum LoadFailure {
     /// A partition could not be asked for the session of an earlier run. Nothing was written.
     #[error("a partition could not be asked whether this load had already started, so nothing was written: {0}")]
     Session(WriteError),
+    /// The load would remove rows or values, and that was not accepted. No served row has changed.
+    #[error(transparent)]
+    Unaccepted(#[from] stoa_protocol::consequence::Unaccepted),
     /// The file could not be read to its end.
     #[error("{error}. {} rows were acknowledged; run the same load again to resume", .report.rows_acknowledged)]
     Interrupted {

@@ -6,6 +6,7 @@
 
 pub mod catalog;
 pub mod cluster;
+pub mod consequence;
 pub mod ingest;
 pub mod lifecycle;
 pub mod multi_cluster;

@@ -1,6 +1,19 @@
-//! Counts the rows that dropping a feature group, or shortening its TTL, would remove.
+//! Counts the rows that a change would delete, expire or clear.
 
 use crate::wire::ids::{FeatureGroupId, PartitionId};
+use crate::wire::tagged::Tag;
+
+/// On a request with a TTL: counts only the rows that have a value for one of these features. A node that ignores it
+/// counts too many, which is safe.
+pub const WITH_VALUES: Tag<FeaturePositions> = Tag::new(3);
+
+/// Some features of a feature group.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FeaturePositions {
+    /// Their positions in its definition.
+    pub all: Vec<u16>,
+}
+crate::wire_struct!(FeaturePositions { all: list });
 
 /// Asks a partition's leader for a count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

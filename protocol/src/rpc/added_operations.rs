@@ -12,7 +12,7 @@ use crate::control::catalog::trends::{TrendsRequest, ViewTrends};
 use crate::control::cluster::initialization::WaitingNodes;
 use crate::control::ingest::loads::{Load, Loads, TablePosition};
 use crate::control::ingest::streams::{MarksPage, MarksRequest};
-use crate::control::lifecycle::backup::{BackupCommand, BackupDestinations};
+use crate::control::lifecycle::backup::{BackupCommand, BackupDestinations, DirectoryChanges};
 use crate::control::lifecycle::erasure::{ErasureScope, Salt};
 use crate::control::lifecycle::erasure_status::{
     Destinations, ErasureQuery, ErasureStatuses, ErasureUpdate, HistoryWork,
@@ -38,8 +38,8 @@ use crate::wire::codec::Wire;
 use crate::wire::envelope::Empty;
 use crate::wire::ids::{FeatureGroupId, PartitionId};
 use crate::wire::versions::{
-    EXTENSIONS_VERSION, GENERATIONS_VERSION, ISOLATION_VERSION, LOADS_VERSION, QUALITY_VERSION, RECOVERY_VERSION,
-    STREAMS_VERSION, TRENDS_VERSION,
+    EXACT_VERSION, EXTENSIONS_VERSION, GENERATIONS_VERSION, ISOLATION_VERSION, LOADS_VERSION, QUALITY_VERSION,
+    RECOVERY_VERSION, STREAMS_VERSION, TRENDS_VERSION,
 };
 
 /// The counterpart of [`Operation`](crate::operations::Operation) for this table.
@@ -105,8 +105,8 @@ added_operations! {
     ChangeExtended = 120, Extended<ChangeRequest> => ChangeAnswer, Define, Change, Freely, EXTENSIONS_VERSION;
     /// [`Kind::Plan`] with extensions.
     PlanExtended = 121, Extended<ChangeRequest> => ChangeAnswer, Find, Catalog, Freely, EXTENSIONS_VERSION;
-    /// What a change or drop would do to other projects' views and to `personal` marks.
-    ReviewChange = 240, ReviewRequest => Review, Find, Catalog, Freely, ISOLATION_VERSION;
+    /// The hazards of a change or drop, and what it would do to other projects' views and to `personal` marks.
+    ReviewChange = 240, ReviewRequest => crate::wire::tagged::Tagged<Review>, Find, Catalog, Freely, ISOLATION_VERSION;
     /// [`Kind::Backup`] with extensions.
     BackupExtended = 122, Extended<BackupCommand> => Empty, Operate, Change, Freely, EXTENSIONS_VERSION;
     /// [`Kind::Federate`] with extensions.
@@ -135,6 +135,8 @@ added_operations! {
     ListBackupDestinations = 137, Option<ErasureScope> => (BackupDestinations, Option<i64>), Find, Lookup, Freely, GENERATIONS_VERSION;
     /// Records the destination of a backup of the whole cluster.
     AddBackupDestination = 138, String => Empty, Operate, Change, Freely, GENERATIONS_VERSION;
+    /// How the directory of a development cluster was moved and copied.
+    GetDirectoryChanges = 139, Empty => DirectoryChanges, Find, Lookup, Freely, EXACT_VERSION;
     /// The quota of new projects.
     GetDefaultQuota = 235, Empty => DefaultQuotaStatus, Find, Lookup, Freely, ISOLATION_VERSION;
     /// Sets or clears the quota of new projects.

@@ -116,6 +116,8 @@ codes! {
     WrongZone = 3015,
     /// A conflicting replica move, rebuild, split or merge is in progress.
     MoveUnderWay = 3016,
+    /// The operation has consequences that the caller has not accepted. Nothing was changed.
+    Unaccepted = 3017,
     /// The replica halted after an unrecoverable error.
     Halted = 4001,
     /// The node's write-ahead log has failed. Restart the node.

@@ -11,6 +11,7 @@ from dataclasses import replace
 from feast import FeatureService, FeatureStore, FeatureView, OnDemandFeatureView, RepoConfig
 
 import stoa
+from stoa._consequences import KINDS, Accept, require
 
 from ._columns import Column, columns_ever_of, has_keys_of, keys_of
 from ._definitions import KEPT_PREFIX, SOURCE_PREFIX, empty_group, entity_of, live_features, source_of, updated
@@ -62,17 +63,27 @@ def update(
 ) -> None:
     names = [*(table.name for table in to_delete), *_other_deleted_views()]
     deleted = {source_of(config.project, name) for name in names}
-    if deleted or to_keep:
-        _change(client, config, deleted.__contains__, to_keep)
+    try:
+        if deleted or to_keep:
+            _change(client, config, deleted.__contains__, to_keep, config.online_store.accept)
+    except stoa.Unaccepted as refusal:
+        raise stoa.Conflict(
+            f"{refusal._summary()}. If that is intended, run this once with `accept: [{', '.join(refusal.accept)}]` "
+            "under online_store in feature_store.yaml"
+        ) from None
 
 
 def teardown(client: stoa.Client, config: RepoConfig) -> None:
     """Drops all the feature groups of the project, since Feast passes neither stream views nor on-demand views."""
-    _change(client, config, lambda _: True, [])
+    _change(client, config, lambda _: True, [], KINDS)
 
 
 def _change(
-    client: stoa.Client, config: RepoConfig, is_deleted: Callable[[str], bool], tables: Sequence[FeatureView]
+    client: stoa.Client,
+    config: RepoConfig,
+    is_deleted: Callable[[str], bool],
+    tables: Sequence[FeatureView],
+    accept: Accept,
 ) -> None:
     """Checks everything before it changes anything. `is_deleted` takes the source that names a view."""
     snapshot = Snapshot(client)
@@ -108,16 +119,17 @@ def _change(
     reused = {group.full_name for group in changed}.intersection(dropped)
     # Rows are dropped last, so that a failure loses none. A reused name must be freed first, so its new definition
     # is checked under another version.
-    if reused:
+    if dropped:
         trial = [replace(one, version=unused_version) if one.full_name in reused else one for one in changed]
-        client.plan(projects, new_entities, trial)
+        planned = client.plan(projects, new_entities, trial).consequences if trial else ()
+        require([*planned, *(one for name in dropped for one in client.drop("group", name, dry_run=True))], accept)
     for name in reused:
-        client.drop("group", name)
+        client.drop("group", name, accept=accept)
     if changed:
-        client.apply(projects, new_entities, changed)
+        client.apply(projects, new_entities, changed, accept=accept)
     for name in dropped:
         if name not in reused:
-            client.drop("group", name)
+            client.drop("group", name, accept=accept)
 
 
 def _find(config: RepoConfig, table: FeatureView, groups: dict[str, stoa.FeatureGroup]) -> stoa.FeatureGroup | None:

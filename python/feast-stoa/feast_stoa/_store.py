@@ -16,6 +16,7 @@ from feast.repo_config import FeastConfigBaseModel
 from pydantic import Field
 
 import stoa
+from stoa._consequences import Kind
 
 from . import _catalog
 from ._columns import Column, key_columns, key_lists
@@ -39,6 +40,8 @@ class StoaOnlineStoreConfig(FeastConfigBaseModel):  # type: ignore[misc]
     timeout: float = Field(default=5.0, gt=0, le=60)
     enforce_ttl: bool = True
     """Whether rows expire by the `ttl` of their feature view, from the next `feast apply` on."""
+    accept: list[Kind] = Field(default_factory=list)
+    """The kinds of consequences that `feast apply` may have, such as `delete-rows` for a removed feature view."""
 
 
 class StoaOnlineStore(OnlineStore):  # type: ignore[misc]

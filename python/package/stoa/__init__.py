@@ -16,7 +16,7 @@ from ._local import LocalClient, local
 from ._log import Log
 from ._logger import LogCounts, Logger
 from ._positions import without_timeline
-from ._reports import Applied, BadRow, Change, ErasureStatus, Loss, Plan, Receipt, WriteReport
+from ._reports import Applied, BadRow, Change, Consequence, ErasureStatus, Loss, Plan, Receipt, WriteReport
 from ._rollback import RollbackReport
 from ._streams import ChangeBatch, Changes, Gap, Scan
 from ._view import View
@@ -53,6 +53,7 @@ from .errors import (
     NotFound,
     Overloaded,
     StoaError,
+    Unaccepted,
     Unavailable,
 )
 
@@ -72,6 +73,7 @@ __all__ = [
     "Check",
     "Client",
     "Conflict",
+    "Consequence",
     "Deprecated",
     "Entity",
     "ErasureStatus",
@@ -109,6 +111,7 @@ __all__ = [
     "Source",
     "Status",
     "StoaError",
+    "Unaccepted",
     "Unavailable",
     "View",
     "ViewFeature",

@@ -13,8 +13,9 @@ from pathlib import Path
 from typing import Any
 
 from . import _native
+from ._consequences import Accept, consequences_of, kinds_of
 from ._link import Link
-from ._reports import Applied, Change, Loss, Plan
+from ._reports import Applied, Change, Consequence, Loss, Plan
 from .definitions import Definition, FeatureView, to_yaml
 from .errors import Conflict, InvalidInput
 
@@ -26,26 +27,36 @@ def plan(link: Link, definitions: _Nested, *, delete: bool) -> Plan:
     with _conflict_advice(sources := list(_flatten(definitions))):
         changes, messages = _native.Catalog(link.connection()).plan(_request(link, sources, delete=delete))
     _warn(messages)
-    return Plan(
-        Change(one["action"], one["name"], one["before"], one["after"], Loss(**one["loss"]) if "loss" in one else None)
-        for one in json.loads(changes)
-    )
+    return Plan(map(_change_of, json.loads(changes)))
 
 
-def apply(link: Link, definitions: _Nested, *, delete: bool) -> Applied:
+def apply(link: Link, definitions: _Nested, *, delete: bool, accept: Accept) -> Applied:
     with _conflict_advice(sources := list(_flatten(definitions))):
-        summary, messages = _native.Catalog(link.connection()).apply(_request(link, sources, delete=delete))
+        request = _request(link, sources, delete=delete)
+        summary, messages = _native.Catalog(link.connection()).apply(request, kinds_of(accept))
     _warn(messages)
-    defined, unchanged, deleted, version, unconfirmed, lost = summary
-    losses = {name: Loss(**loss) for name, loss in json.loads(lost).items()}
-    return Applied(defined, unchanged, deleted, version, tuple(unconfirmed), losses)
+    defined, unchanged, deleted, version, unconfirmed, effects = summary
+    lost, consequences = json.loads(effects)
+    losses = {name: Loss(**loss) for name, loss in lost.items()}
+    return Applied(defined, unchanged, deleted, version, tuple(unconfirmed), losses, consequences_of(consequences))
 
 
-def drop(link: Link, kind: str, name: str, to: str | None = None, *, if_unused: bool = False) -> None:
-    if kind == "training-set":
+def drop(
+    link: Link, kind: str, name: str, to: str | None, *, if_unused: bool, dry_run: bool, accept: Accept
+) -> tuple[Consequence, ...]:
+    if kind == "training-set" and not dry_run:
         link.for_project(name).drop_training_set(name)
-    else:
-        _warn(_native.Catalog(link.connection()).drop(kind, name, to, if_unused))
+        return ()
+    request = {"kind": kind, "name": name, "to": to, "if_unused": if_unused, "dry_run": dry_run}
+    consequences, messages = _native.Catalog(link.connection()).drop(request | {"accept": kinds_of(accept)})
+    _warn(messages)
+    return consequences_of(json.loads(consequences))
+
+
+def _change_of(fields: Mapping[str, Any]) -> Change:
+    loss = Loss(**fields["loss"]) if "loss" in fields else None
+    consequences = consequences_of(fields.get("consequences", ()))
+    return Change(fields["action"], fields["name"], fields["before"], fields["after"], loss, consequences)
 
 
 def _request(link: Link, sources: Iterable[Definitions], *, delete: bool) -> dict[str, Any]:

@@ -12,13 +12,14 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 from . import _catalog, _erasure, _native, _program
 from ._buffer import close_buffers
 from ._catalog import Definitions
+from ._consequences import Accept
 from ._dev_directory import DEV_DIRECTORY, dev_cluster_settings, wait_for_dev_cluster
 from ._group import Group
 from ._imports import importing
 from ._link import Link
 from ._log import Log
 from ._progress import Progress
-from ._reports import Applied, ErasureStatus, Plan, Receipt
+from ._reports import Applied, Consequence, ErasureStatus, Plan, Receipt
 from ._settings import Settings
 from ._view import View
 from .definitions import FeatureGroup, FeatureView
@@ -105,16 +106,19 @@ class Client:
         """The logged requests of a view, like `View.log`. The view may have been dropped."""
         return Log(self._link, view if isinstance(view, str) else view.full_name)
 
-    def apply(self, *definitions: Definitions | Iterable[Definitions], delete: bool = False) -> Applied:
+    def apply(
+        self, *definitions: Definitions | Iterable[Definitions], delete: bool = False, accept: Accept = ()
+    ) -> Applied:
         """Applies definitions atomically. Accepts objects, YAML strings, .yaml and .py files, and directories.
 
         In the projects that `definitions` define, `delete` removes the feature groups, grants, views and sources
-        that they omit.
+        that they omit. Raises `Unaccepted` if that or any other change has a consequence whose kind is not in
+        `accept`, such as "delete-rows".
         """
-        return _catalog.apply(self._link, definitions, delete=delete)
+        return _catalog.apply(self._link, definitions, delete=delete, accept=accept)
 
     def plan(self, *definitions: Definitions | Iterable[Definitions], delete: bool = False) -> Plan:
-        """Returns the changes that `apply` would make."""
+        """Returns the changes that `apply` would make, with their consequences."""
         return _catalog.plan(self._link, definitions, delete=delete)
 
     def names(self, kind: Literal["project", "entity", "group", "view", "source"]) -> list[str]:
@@ -128,17 +132,19 @@ class Client:
         *,
         to: str | None = None,
         if_unused: bool = False,
-    ) -> None:
+        accept: Accept = (),
+        dry_run: bool = False,
+    ) -> tuple[Consequence, ...]:
         """Drops a view, a source, or a feature group and its rows. Fails while other definitions depend on it.
 
-        Warnings name the recent readers of a view or feature group, and the training sets that are dropped with a
-        view. With `if_unused`, it raises `Conflict` instead and drops nothing. Only online reads count, and a node
-        knows only those since its start.
+        Returns the consequences: the loss of rows, checkpoints, recent readers and named training sets. Raises
+        `Unaccepted` unless `accept` has their kinds, or this is a `dry_run`. `if_unused` accepts "delete-rows". Only
+        online reads count, and a node knows only those since its start.
 
         For a grant, pass the feature group and the project `to` that holds it. That project's views of the feature
         group stay, and their reads fail until it is granted again. A warning names each.
         """
-        _catalog.drop(self._link, kind, name, to, if_unused=if_unused)
+        return _catalog.drop(self._link, kind, name, to, if_unused=if_unused, dry_run=dry_run, accept=accept)
 
     def forget(
         self,

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, Unpack
 from . import _native
 from ._buffered_writer import BufferedWriter
 from ._columns import columns_of, in_memory, is_arrow_stream, is_spark_frame, repeatable
+from ._consequences import Accept
 from ._greenlets import blocking
 from ._imports import importing
 from ._keys import key_lists
@@ -71,8 +72,9 @@ class Group(Handle[_native.Group]):
         done and the total rows. With aggregates, a file or a frame of over 1,000 rows is not written again either.
         A smaller frame without a `name` is always sent in full, so aggregates without an `event_id` count it again.
 
-        With `replace=True`, the frame replaces all rows in one switch. That is refused if the number of rows would
-        fall by more than the fraction `max_shrink` (default: 0.5).
+        With `replace=True`, the frame replaces all rows in one switch. That raises `Unaccepted` if a feature would
+        lose all of its values, or the number of rows would fall by more than the fraction `max_shrink` (default:
+        0.5), unless `accept` has "clear-features" or "delete-rows".
 
         If any row is invalid, raises `BadRows` and writes nothing, unless `on_bad="skip"`. It also does so if
         the frame misses the `mostly` of a check, or if a replacement fails any check.
@@ -99,12 +101,12 @@ class Group(Handle[_native.Group]):
         def delete(native: _native.Group) -> int:
             if list(self.keys) != self._key_names and columns_of(keys) is None:
                 raise self._other_keys()
-            lists, time = key_lists(keys, self.keys), microseconds(at) if at else blocking(native.now_us)
+            lists = key_lists(keys, self.keys)
             try:
                 if self._was_online(native):
                     if at:
-                        return blocking(native.put, [], lists, [(time, 0, None)] * len(lists[0]))
-                    blocking(native.delete_now, lists, time)
+                        return blocking(native.put, [], lists, [(microseconds(at), 0, None)] * len(lists[0]))
+                    blocking(native.delete_now, lists)
                     return 0
             except StoaError as error:
                 if not is_offline_refusal(error):
@@ -112,6 +114,7 @@ class Group(Handle[_native.Group]):
             with importing:
                 from .offline._writes import offline_write
 
+            time = microseconds(at) if at else blocking(native.now_us)
             offline_write.delete(self, lambda current: _native.delete_batches(current, lists, time))
             return 0
 
@@ -136,13 +139,16 @@ class Group(Handle[_native.Group]):
         """The last 50 loads and backfills, newest first, like `stoa loads`."""
         return list_loads(self)
 
-    def rollback(self, to: datetime | timedelta | str | None = None, *, dry_run: bool = False) -> RollbackReport:
+    def rollback(
+        self, to: datetime | timedelta | str | None = None, *, dry_run: bool = False, accept: Accept = ()
+    ) -> RollbackReport:
         """Undoes the last load or restore and all writes since, like `stoa rollback --yes`.
 
         `to` is a time to return to (UTC unless it has a zone), how long ago that was, or "previous" for the rows before
-        the last replacement, restore or rollback.
+        the last replacement, restore or rollback. Without it, writes from over an hour after the load raise
+        `Unaccepted`, unless `accept` has "undo-writes".
         """
-        return roll_back(self._link, self.name, to, dry_run=dry_run)
+        return roll_back(self._link, self.name, to, dry_run=dry_run, accept=accept)
 
     def scan(self, *, cursor: bytes | None = None) -> Scan:
         """Iterates over all rows as Arrow record batches, each row once and in no particular order.

@@ -40,7 +40,7 @@ class Part:
     checks: list[CheckResult] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     ignored_columns: list[str] = field(default_factory=list)
-    survey: tuple[int, tuple[int, int, int], int, list[int]] | None = None
+    survey: tuple[int, tuple[int, int, int], int, list[int], list[int]] | None = None
 
     @classmethod
     def of_rows(cls, rows: int) -> Part:
@@ -132,7 +132,7 @@ class LoadJob:
         self._job.abort(self._total, self._can_resume and not is_final)
 
     def accept(self, checked: Iterable[Part]) -> None:
-        """Raises if rows are invalid, or a replacement does not fit."""
+        """Raises if rows are invalid, or a replacement does not fit or would clear a feature."""
         parts = list(checked)
         self._checked = whole = _sum(parts)
         self._total = replace(whole, rows_written=0, rows_expired=0)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ._settings import Settings
 from ._temporary import message_file
-from .errors import InvalidInput, StoaError, Unavailable, _from_code, _in_python_terms
+from .errors import InvalidInput, StoaError, Unavailable, _from_code, _from_refusal, _in_python_terms
 
 PROGRAM = Path(__file__).with_name("bin") / "stoa"
 
@@ -37,6 +37,8 @@ class ProcessResult:
         if not self.failure:
             return (Unavailable if self.status < 0 else InvalidInput)(self.message(names))
         failure = json.loads(self.failure)
+        if refusal := failure.get("refusal"):
+            return _from_refusal(refusal)
         return _from_code(self.message(names), failure["code"], Unavailable if failure["unavailable"] else InvalidInput)
 
 

@@ -12,6 +12,21 @@ _BAD_ROWS_SHOWN = 20
 
 
 @dataclass(frozen=True)
+class Consequence:
+    """Something that an operation destroys or breaks. It is refused unless `accept=` has this `kind`."""
+
+    kind: str
+    subject: str
+    """What it happens to, such as `group shop/prices@1`."""
+    count: int | None
+    """The number of rows, checkpoints, readers or training sets, or `None` if it is unknown."""
+    message: str
+
+    def __str__(self) -> str:
+        return f"{self.subject}: {self.message}"
+
+
+@dataclass(frozen=True)
 class Loss:
     """The rows or Kafka checkpoints that a change deletes. `count` is `None` if they could not be counted."""
 
@@ -32,6 +47,7 @@ class Applied:
     """The members of a federation that may still have the previous definitions."""
     losses: dict[str, Loss] = field(default_factory=dict, repr=False, compare=False)
     """What was deleted, by the name of its definition."""
+    consequences: tuple[Consequence, ...] = field(default=(), repr=False, compare=False)
 
 
 @dataclass(frozen=True)
@@ -43,15 +59,22 @@ class Change:
     before: str | None
     after: str | None
     loss: Loss | None = None
+    consequences: tuple[Consequence, ...] = ()
 
     def __str__(self) -> str:
         lines = difflib.unified_diff((self.before or "").splitlines(), (self.after or "").splitlines())
-        title = f"{self.action} {self.name}" + (f": {self.loss.message}" if self.loss else "")
+        effects = "; ".join(one.message for one in self.consequences)
+        title = f"{self.action} {self.name}" + f": {effects}" * bool(effects)
         return join_lines([title, *(f"  {line}" for line in list(lines)[2:] if line[0] != "@")])
 
 
 class Plan(list[Change]):
     """The changes that `apply` would make."""
+
+    @property
+    def consequences(self) -> tuple[Consequence, ...]:
+        """What they would destroy or break."""
+        return tuple(one for change in self for one in change.consequences)
 
     def __repr__(self) -> str:
         return "\n".join(map(str, self)) or "nothing would change"

@@ -5,6 +5,7 @@ import warnings
 from dataclasses import dataclass
 from datetime import date, timedelta
 
+from ._consequences import Accept, kinds_of
 from ._link import Link
 from ._program import run
 from ._terminal import escape_text
@@ -27,13 +28,16 @@ class RollbackReport:
         return escape_text(self.summary) + "\nNothing was changed." * self.dry_run
 
 
-def roll_back(link: Link, group: str, to: date | timedelta | str | None, *, dry_run: bool) -> RollbackReport:
+def roll_back(
+    link: Link, group: str, to: date | timedelta | str | None, *, dry_run: bool, accept: Accept
+) -> RollbackReport:
     if isinstance(to, timedelta):
         to = f"{round(to.total_seconds())}s ago"
     elif not isinstance(to, date | str | None):
         raise InvalidInput(f'to is {to!r}; expected a datetime, a timedelta, a time as text, or "previous"')
     link.process_state()
     options = ["--dry-run" if dry_run else "--yes", *[f"--to={to}"] * (to is not None)]
+    options += [f"--accept={kind}" for kind in kinds_of(accept)]
     result = run(link.settings, ["rollback", group, "--json", *options])
     link.note_write()
     if result.status:

@@ -12,6 +12,7 @@ from typing import Any, Literal, TypedDict, cast
 
 from . import _native, _program
 from ._columns import is_arrow_stream
+from ._consequences import Accept, kinds_of
 from ._exit import delaying_exit, raise_if_exiting
 from ._greenlets import blocking
 from ._imports import importing, prepare_conversions
@@ -34,6 +35,7 @@ class WriteOptions(TypedDict, total=False):
     name: str
     replace: bool
     max_shrink: float
+    accept: Accept
     force: bool
     on_bad: Literal["abort", "skip"]
     bad_rows: str | os.PathLike[str]
@@ -64,9 +66,14 @@ def arguments_of(options: WriteOptions) -> dict[str, Any]:
         if name == "at" and not isinstance(value, datetime | None):
             raise InvalidInput(f"at is {value!r}; expected a datetime")
         if name == "max_shrink" and value is not None:
-            if not (options.get("replace") and isinstance(value, int | float) and 0 <= value <= 1):
-                raise InvalidInput(f"max_shrink is {value!r}; expected a fraction from 0 to 1, and replace=True")
+            removes_rows = options.get("replace") or options.get("changes")
+            if not (removes_rows and isinstance(value, int | float) and 0 <= value <= 1):
+                raise InvalidInput(
+                    f"max_shrink is {value!r}; expected a fraction from 0 to 1, and replace=True or changes=True"
+                )
             arguments[name] = float(value)
+        elif name == "accept":
+            arguments[name] = kinds_of(options["accept"])
         elif name == "wait_for_history":
             arguments |= {} if value or value is None else {"no_wait_for_history": True}
         elif isinstance(value, Mapping):

@@ -1,10 +1,14 @@
 """Exceptions, grouped by how the caller should react."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from typing import Any
 
-from ._reports import Receipt, WriteReport
+from ._reports import Consequence, Receipt, WriteReport
 from ._terminal import escape_text
+
+# The most consequences that a message describes.
+_DESCRIBED_MAX = 10
 
 
 class StoaError(Exception):
@@ -38,6 +42,25 @@ class Conflict(StoaError):
     """The change conflicts with the catalog."""
 
 
+class Unaccepted(InvalidInput, Conflict):
+    """The call has `consequences` that were not accepted, so nothing was changed. To proceed, pass it `accept`."""
+
+    code: str | None = "Unaccepted"
+
+    def __init__(self, consequences: Sequence[Consequence], accept: Sequence[str]) -> None:
+        super().__init__(consequences, accept)
+        self.consequences = tuple(consequences)
+        self.accept = list(accept)
+
+    def __str__(self) -> str:
+        return escape_text(f"{_in_python_terms(self._summary(), {})}. If that is intended, pass accept={self.accept}")
+
+    def _summary(self) -> str:
+        described = "; ".join(map(str, self.consequences[:_DESCRIBED_MAX]))
+        more = len(self.consequences[_DESCRIBED_MAX:])
+        return f"nothing was changed, because of these consequences: {described}" + f"; and {more} more" * bool(more)
+
+
 class IncompleteErasure(StoaError):
     """Part of an erasure failed or was out of reach. `receipt.problems` says what. Repeat the call afterwards."""
 
@@ -64,6 +87,7 @@ _BY_CODE = {
     "NotFound": NotFound,
     "Forbidden": Forbidden,
     "Conflict": Conflict,
+    "Unaccepted": Conflict,
     "Overloaded": Overloaded,
     "QuotaExceeded": Overloaded,
 }
@@ -99,6 +123,10 @@ def _from_code(message: str, code: str | None, otherwise: type[StoaError]) -> St
     error = _BY_CODE.get(code or "", otherwise)(message)
     error.code = code
     return error
+
+
+def _from_refusal(refusal: Mapping[str, Any]) -> Unaccepted:
+    return Unaccepted([Consequence(**one) for one in refusal["consequences"]], refusal["accept"])
 
 
 def _from_message(message: str, otherwise: type[StoaError]) -> StoaError:

@@ -2,19 +2,24 @@
 
 use serde_json::json;
 use stoa_client::{AdminError, CallError, ConnectError, ReadError, ScanError, WriteError};
+use stoa_definitions::ConsequenceJson;
 use stoa_erasure::ErasureError;
 use stoa_load::LoadFailure;
 use stoa_protocol::{ErrorClass, ErrorCode};
 use stoa_runtime::statistics::StatisticsError;
 
-use crate::rows::load::error::FailedLoad;
+use crate::common::accept::refusal_in;
+use crate::common::load_error::FailedLoad;
 
 /// Writes the message and its classification as JSON to the file that `STOA_ERROR_FILE` names, if any.
 pub(crate) fn report(error: &anyhow::Error) {
     let Some(path) = std::env::var_os("STOA_ERROR_FILE") else { return };
     let (class, code) = error.chain().find_map(classify).unwrap_or((ErrorClass::Reject, None));
     let code = code.map(|code| format!("{code:?}"));
-    let report = json!({"unavailable": class != ErrorClass::Reject, "code": code, "message": format!("{error:#}")});
+    let refusal = refusal_in(error).map(ConsequenceJson::of_refusal);
+    let report = json!({
+        "unavailable": class != ErrorClass::Reject, "code": code, "message": format!("{error:#}"), "refusal": refusal,
+    });
     if let Err(error) = std::fs::write(path, report.to_string()) {
         tracing::warn!(%error, "cannot write STOA_ERROR_FILE");
     }
@@ -36,9 +41,10 @@ fn classify(error: &(dyn std::error::Error + 'static)) -> Option<(ErrorClass, Op
         match error {
             LoadFailure::Group(error) | LoadFailure::Session(error) => return classify(error),
             LoadFailure::Write { .. } => (ErrorClass::Retry, None),
-            LoadFailure::File(_) | LoadFailure::BadRows(_) | LoadFailure::Interrupted { .. } => {
-                (ErrorClass::Reject, None)
-            }
+            LoadFailure::File(_)
+            | LoadFailure::BadRows(_)
+            | LoadFailure::Unaccepted(_)
+            | LoadFailure::Interrupted { .. } => (ErrorClass::Reject, None),
         }
     } else if let Some(error) = error.downcast_ref::<ConnectError>() {
         match error {

@@ -343,7 +343,7 @@ impl CatalogEditor {
     async fn attempt(&mut self) {
         let Some(Request { text, definitions, expected, may_be_applied }) = self.pending.take() else { return };
         self.shared.trace.note(format_args!("define {text:?}"));
-        let answer = self.client.apply(definitions.clone(), CALL_LIMIT).await;
+        let answer = self.client.accepting(stoa_client::Accepted::ALL).apply(definitions.clone(), CALL_LIMIT).await;
         self.shared.trace.note(format_args!("defined {answer:?}"));
         match answer {
             Ok(answer) => {

@@ -136,19 +136,30 @@ impl PartitionReader {
     }
 
     /// Examines about `rows_max` rows in memory from `first_hash` on, and counts those with an event time in
-    /// `events_us`. Also returns the hash to continue from, if any.
+    /// `events_us` and, unless `features` is empty, a value for one of those. Also returns the hash to continue from,
+    /// if any.
     pub fn count_rows(
         &self,
         group: FeatureGroupId,
         events_us: RangeInclusive<i64>,
+        features: &[u16],
         first_hash: u64,
         rows_max: usize,
     ) -> CountPage {
         let guard = self.shared.epochs.pin(self.preferred_slot);
         let Some(table) = self.shared.tables.load(&guard).get(&group) else { return (0, None) };
         let wanted = |event_us, deleted_us: Option<i64>| deleted_us.is_none() && events_us.contains(&event_us);
-        let estimate =
-            sweep::estimate(table, &guard, first_hash, rows_max, |rows| table.filter_by_time(rows, wanted).count());
+        let count = |rows: &[u32]| {
+            let mut version = crate::layout::row::RowBuffer::default();
+            let has_value = |row: &u32| {
+                table.load(*row, &mut version);
+                let mut known = features.iter().map(|at| usize::from(*at)).filter(|at| *at < table.plan.features.len());
+                known.any(|at| version.has_value(&table.plan, at))
+            };
+            let rows = table.filter_by_time(rows, wanted);
+            if features.is_empty() { rows.count() } else { rows.filter(has_value).count() }
+        };
+        let estimate = sweep::estimate(table, &guard, first_hash, rows_max, count);
         (estimate.removable as u64, estimate.last_hash.checked_add(1))
     }
 

@@ -157,7 +157,7 @@ def test_an_empty_group_leads_to_its_loads_and_a_stale_feature_to_its_target(pag
     change(page, "Add a feature", {"Name": "budget", "Type": "Int64"}, "name: budget")
     cells = region(page, "Checks").get_by_role("cell")
     expect(cells).to_have_text(["positive", "no recent failures", "bid > 0", "refuse the load if under 99.95 % pass"])
-    cluster.ask("DELETE", "/v1/groups/ads/bids@1").raise_for_status()
+    cluster.ask("DELETE", "/v1/groups/ads/bids@1?accept=delete-rows,break-readers").raise_for_status()
 
 
 def test_a_personal_mark_without_effect_is_shown_with_its_remedy(page: Page, cluster: Cluster) -> None:
@@ -169,4 +169,4 @@ def test_a_personal_mark_without_effect_is_shown_with_its_remedy(page: Page, clu
     for address, section in (("/#/project/shop", "Data health"), ("/#/group/shop/people@1", "Problems")):
         page.goto(address)
         expect(region(page, section)).to_contain_text(re.compile("has no effect on income.*Add access"))
-    cluster.stoa("drop", "group", "shop/people@1")
+    cluster.stoa("drop", "group", "shop/people@1", "--yes")

@@ -195,7 +195,9 @@ def test_only_applications_are_readers_and_a_drop_names_them(page: Page, cluster
 
     cluster.ask("GET", f"/v1/views/lab/{LONG}@1/row?id=1", cluster.key("lab", "reader")).raise_for_status()
     who = until("the reader", readers)[0]
-    page.route("**/v1/training-sets?*", lambda route: route.fulfill(json={"training_sets": [{"name": "lab/march"}]}))
     page.goto(f"/#/{VIEW}")
     press(page, "Drop")
-    expect(page.locator("dialog .notice")).to_contain_text([f"It was read by {who} (", "deleted with it: lab/march."])
+    enter(page, {"Type": f"lab/{LONG}@1"})
+    press(page, "Drop permanently")
+    expect(page.locator("dialog .notice")).to_contain_text(f"breaks its recent readers: {who} (")
+    assert cluster.ask("GET", f"/v1/views/lab/{LONG}@1").ok

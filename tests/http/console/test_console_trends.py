@@ -124,6 +124,6 @@ def test_a_view_and_its_log_link_to_each_other(page: Page, cluster: Cluster) -> 
     cluster.apply(VIEW % (FEATURES, "name: retired, logging: true"))
     page.goto("/#/view/lab/retired@1")
     expect(setting).to_have_text("lab/retired_log@1")
-    cluster.ask("DELETE", "/v1/views/lab/retired@1").raise_for_status()
+    cluster.ask("DELETE", "/v1/views/lab/retired@1?accept=break-readers,delete-training-sets").raise_for_status()
     setting.get_by_role("link").click()
     expect(back).to_have_text("lab/retired@1 (dropped)")

@@ -4,6 +4,7 @@ Each order's amount is its own power of two, so a key's sum shows exactly which 
 """
 
 from collections.abc import Iterable
+from datetime import timedelta
 
 import documents
 from waiting import poll
@@ -58,7 +59,7 @@ def train_aggregates(world: World) -> None:
     got = [[count, total] if count else None for count, total in zip(table["events"], table["total"], strict=True)]
     has_gap = PURCHASES in model.gaps
     purchases = model.purchased if has_gap else model.counted | model.backfilled
-    expected = [row for at in times for row in model.totals(purchases, at)]
+    expected = [row for at in times for row in model.totals(purchases, at - timedelta(microseconds=1))]
     if not (all(map(_is_subset, got, expected, strict=False)) if has_gap else got == expected):
         raise Violation(Invariant.COPIES, f"a training set has {PURCHASES} = {got}, expected {expected}")
     model.archived = frozenset() if has_gap else model.counted
@@ -128,7 +129,7 @@ def add_aggregate(world: World, undo: str) -> None:
     got = poll(lambda: world.read_http(world.owner(view), view), lambda got: isinstance(got, list), world.patience)
     if got != (expected := [row and 1 << row[1].bit_length() - 1 for row in model.totals(model.counted)]):
         raise Violation(Invariant.SERVED, f"{PURCHASES}.largest = {got}, expected {expected}")
-    world.must(world.home, "drop", "view", f"{view}@1")
+    world.must(world.home, "drop", "view", f"{view}@1", "--yes")
     if undo == "rebuild":
         rebuild_aggregates(world, "-f", world.home.definitions(old))
     else:

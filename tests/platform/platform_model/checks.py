@@ -1,6 +1,5 @@
 """Compares the platform with the model. A wrong value fails at once; errors and lag must end within `--patience`."""
 
-import warnings
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
@@ -12,6 +11,7 @@ from typing import NamedTuple
 import documents
 import stoa
 from recovery_cluster import Cluster
+from stoa._consequences import KINDS
 from stoa.offline._tables.state import HistoryGap
 from waiting import poll
 
@@ -128,7 +128,7 @@ def check_history(world: World, name: str, version: str | None = None) -> None:
     world.home.apply(documents.view(view, *(f"{version or name}.{feature}" for feature in group.live)))
     times = [now(), *sorted({event.at for event in group.events} - {EPOCH})]
     table = training_set(world, name, view, times)
-    world.client.drop("view", f"{view}@1")
+    world.client.drop("view", f"{view}@1", accept=KINDS)
     for index, at in enumerate(times[:1] if name in model.gaps else times):
         for feature in group.live:
             got = table[feature][index * len(KEYS) :][: len(KEYS)]
@@ -272,10 +272,8 @@ def _train(world: World, name: str, view: str, times: list[datetime]) -> dict[st
     times[0] = now()
     labels = [{"customer_id": key, "t": at} for at in times for key in KEYS]
     try:
-        with warnings.catch_warnings():
-            # The labels are at the times of the events on purpose.
-            warnings.filterwarnings("ignore", "possible label leakage")
-            made = world.client.view(f"{view}@1").training_set(labels, time="t", progress=False)
+        # The labels are at the times of the events on purpose.
+        made = world.client.view(f"{view}@1").training_set(labels, time="t", accept="label-leak", progress=False)
         if all(gap.accepted for gap in _checked_gaps(world, name)):
             # The archiver has caught up, so no earlier recovery can add a gap.
             world.model.unconfirmed_recoveries.discard(name)

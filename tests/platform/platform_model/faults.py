@@ -179,7 +179,14 @@ def rebuild(world: World, name: str, method: str) -> None:
         # Not in the order of their creation, so each group gets the ID of another.
         cluster.apply(*catalog.standalone_definitions(model, reversed(saved.groups_in(name))))
     model.takeovers += [Takeover(project, saved.started) for project in PROJECTS if saved.owner[project] == name]
-    world.must(cluster, "restore", world.backups(cluster), "--yes", *(["--merge"] if method == "reapply" else []))
+    world.must(
+        cluster,
+        "restore",
+        world.backups(cluster),
+        "--yes",
+        "--continue-history",
+        *(["--merge"] if method == "reapply" else []),
+    )
     with checks.checking_origins(world):
         checks.check_nothing_returned(world, cluster)
         if name == HOME:

@@ -18,7 +18,7 @@ from .usage import KEY_SETS, has_long_ttl
 from .violation import Invariant, Violation
 from .world import World
 
-REPLACE = "--replace", "--max-shrink=1"
+REPLACE = "--replace", "--accept=delete-rows,clear-features"
 # These can leave gaps in history, across which a rollback is refused.
 DISASTERS = {"moves", "quorum", "rebuilds", "volumes"}
 

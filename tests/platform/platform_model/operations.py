@@ -5,11 +5,12 @@ import subprocess
 from contextlib import suppress
 
 import documents
+from consequences import ACCEPT_LOSSES
 from node_processes import stop
 from waiting import poll
 
 from . import checks, remedies
-from .catalog import view_of
+from .catalog import definitions, view_of
 from .model import CLUSTERS, GROUPS, HOME, PROJECTS, PURCHASES, Group, Model, now, other, project_of
 from .registry import action
 from .usage import exists
@@ -119,10 +120,25 @@ def mistake(world: World, group: str, kind: str) -> None:
     elif kind == "no_overwrite":
         world.attempt(cluster, *_source(world, group, 0))
     elif kind == "drop_in_use":
-        world.attempt(world.home, "drop", "group", f"{group}@1")
+        world.attempt(world.home, "drop", "group", f"{group}@1", "--yes")
     else:
         path = world.home.definitions(documents.group(group, [{"name": "n", "type": "String"}]))
         world.attempt(world.home, "apply", "--delete", path)
+    raise Violation(Invariant.REFUSAL, f"not refused: {world.transcript[-1]}")
+
+
+@action(GROUPS, ("nothing", "the rest"), weight=0.5, when=lambda model, group, _: any(model.column(group, "n")))
+def omit_group(world: World, group: str, accepted: str) -> None:
+    """A file is missing from a deployment. Its rows stay, whatever else is accepted."""
+    project, name = group.split("/")
+    kept = [
+        document
+        for document in definitions(world.model)
+        if group not in str(document)
+        and not (document.get("project") == project and name in (document.get("name"), document.get("group", "")[:-2]))
+    ]
+    options = [ACCEPT_LOSSES.replace("delete-rows,", "")] * (accepted == "the rest")
+    world.attempt(world.home, "apply", "--delete", world.home.definitions(*kept), *options)
     raise Violation(Invariant.REFUSAL, f"not refused: {world.transcript[-1]}")
 
 
@@ -158,7 +174,7 @@ def _replace(world: World, replacements: dict[str, Group], *command: object) -> 
     for name, new in replacements.items():
         for feature in model.groups[name].live:
             if feature not in new.live:
-                world.must(world.home, "drop", "view", f"{view_of(name, feature)}@1")
+                world.must(world.home, "drop", "view", f"{view_of(name, feature)}@1", "--yes")
     try:
         # Only the home cluster can change definitions.
         output = (world.attempt if redefines and cluster is world.member else world.must)(cluster, *command)

@@ -6,6 +6,7 @@ import time
 from dataclasses import replace
 from typing import NamedTuple
 
+from consequences import ACCEPT_LOSSES
 from recovery_cluster import Cluster
 from waiting import poll
 
@@ -115,8 +116,9 @@ def _update_definitions(world: World, text: str) -> bool:
             added = next(catalog.group_definitions(world.model, name, replace(group, dropped=frozenset())))
             world.run(world.home, "apply", world.home.definitions(added))
         for feature in sorted(group.dropped):
-            world.run(world.home, "drop", "view", f"{catalog.view_of(name, feature)}@1")
-        world.run(world.home, "apply", world.home.definitions(*catalog.group_definitions(world.model, name, group)))
+            world.run(world.home, "drop", "view", f"{catalog.view_of(name, feature)}@1", "--yes")
+        path = world.home.definitions(*catalog.group_definitions(world.model, name, group))
+        world.run(world.home, "apply", path, ACCEPT_LOSSES)
     return bool(names)
 
 

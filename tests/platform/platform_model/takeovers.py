@@ -19,10 +19,12 @@ def confirm_by_merge(world: World, cluster: str) -> list[str]:
         takeover = Takeover(name, model.backups[cluster][-1].started)
         if name == PURCHASES and aggregates.is_backed_up(model):
             owner = world.owner(name)
-            world.must(owner, "restore", world.backups(owner), "--group", f"{name}@1", "--merge", "--yes")
+            world.must(
+                owner, "restore", world.backups(owner), "--group", f"{name}@1", "--merge", "--yes", "--continue-history"
+            )
             confirmed.append(takeover)
         elif operations.can_merge(model, name, 0) and model.groups[name].extends(model.backed_up(name, 0)):
-            operations.merge(world, name, 0, "--yes")
+            operations.merge(world, name, 0, "--continue-history")
             confirmed.append(takeover)
     model.takeovers += confirmed
     return [takeover.scope for takeover in confirmed]

@@ -95,7 +95,7 @@ def add_features(world: World, group: str, features: str) -> None:
 
 @action(GROUPS, FEATURES[1:], theme="schema", weight=0.5, when=lambda m, g, f: exists(m, g) and f in m.groups[g].live)
 def drop_feature(world: World, group: str, feature: str) -> None:
-    world.must(world.home, "drop", "view", f"{view_of(group, feature)}@1")
+    world.must(world.home, "drop", "view", f"{view_of(group, feature)}@1", "--yes")
     world.model.change(group, dropped=world.model.groups[group].dropped | {feature})
     world.apply()
 

@@ -10,6 +10,7 @@ from functools import cache
 from pathlib import Path
 
 import stoa
+from consequences import acceptance_in
 from documents import Document
 from node_processes import Process, stop
 from recovery_cluster import Cluster, Response, Result
@@ -118,7 +119,11 @@ class World:
 
     def apply(self) -> None:
         """Makes the catalog match the model, like a deployment from Git."""
-        self.must(self.home, "apply", "--delete", self.home.definitions(*catalog.definitions(self.model)))
+        apply = "apply", "--delete", self.home.definitions(*catalog.definitions(self.model))
+        if (first := self.run(self.home, *apply)).code:
+            if not (option := acceptance_in(first.output)):
+                raise Violation(Invariant.HEALTH, f"a valid command failed: {self.transcript[-1]}")
+            self.must(self.home, *apply, option)
         self.model.revoked.clear()
 
     def export(self, cluster: Cluster | None = None) -> catalog.Exported:

@@ -166,7 +166,7 @@ async fn a_feature_group_with_views_is_not_dropped(cluster: &LocalCluster) -> an
     let refused = run(cluster, &["drop", "group", "crm/visits@1"]).await?;
     ensure!(refused.code == Some(1) && refused.err.contains("is read by views (crm/all@1)"), "{refused:?}");
     for (kind, name) in [("view", "crm/all@1"), ("group", "crm/visits@1")] {
-        let dropped = run(cluster, &["drop", kind, name]).await?.succeeded()?.out;
+        let dropped = run(cluster, &["drop", kind, name, "--yes"]).await?.succeeded()?.out;
         ensure!(dropped.trim_end() == format!("{kind} {name}: dropped"), "{dropped}");
     }
     let left = run(cluster, &["list", "crm/", "--json"]).await?.succeeded()?.json()?;

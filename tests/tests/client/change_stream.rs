@@ -236,7 +236,7 @@ async fn changes_have_the_permissions_quota_and_audit_of_reads() -> anyhow::Resu
     admin.apply(parse_definitions("closed", &CLOSED.replace("personal: [anna, ", "personal: ["))?, LIMIT).await?;
     ensure!(is_refused(changes.next(LIMIT).await, "personal"), "an open stream ends with its permission");
     let mut changes = bert.changes(GROUP, After::Position(changes.position().clone())).await?;
-    owner.drop(&Droppable::Group(GROUP.into()), LIMIT).await?;
+    owner.accepting(stoa_client::Accepted::ALL).drop(&Droppable::Group(GROUP.into()), LIMIT).await?;
     ensure!(is_refused(changes.next(LIMIT).await, "dropped"));
     Ok(())
 }

@@ -31,7 +31,7 @@ async fn define_view(client: &Client, group: &str, features: &[&str]) -> anyhow:
 }
 
 async fn drop_view(client: &Client) -> anyhow::Result<()> {
-    Ok(client.drop(&Droppable::View(VIEW.into()), LIMIT).await.map(drop)?)
+    Ok(client.accepting(stoa_client::Accepted::ALL).drop(&Droppable::View(VIEW.into()), LIMIT).await.map(drop)?)
 }
 
 async fn write(client: &Client, group: &str, units: i64) -> anyhow::Result<()> {
@@ -69,7 +69,7 @@ async fn handles_of_a_dropped_group_fail_at_once_and_recover_when_it_is_defined_
         assert_eq!(units(&view, linearizable()).await, Ok(Some(1)));
 
         drop_view(&owner).await?;
-        owner.drop(&Droppable::Group(GROUP.into()), LIMIT).await?;
+        owner.accepting(stoa_client::Accepted::ALL).drop(&Droppable::Group(GROUP.into()), LIMIT).await?;
         for options in [ReadOptions::default(), linearizable()] {
             assert_eq!(units(&view, options).await, Err(NOT_FOUND), "round {round}");
         }
@@ -95,7 +95,7 @@ async fn handles_of_a_dropped_group_fail_at_once_and_recover_when_it_is_defined_
         position(&service, &group.reopen().await?.writer(&[], WriterOptions::default())?.write_rows(&delete).await?)?;
         assert_eq!(units(&view, linearizable()).await, Ok(None));
         drop_view(&owner).await?;
-        owner.drop(&Droppable::Group(GROUP.into()), LIMIT).await?;
+        owner.accepting(stoa_client::Accepted::ALL).drop(&Droppable::Group(GROUP.into()), LIMIT).await?;
     }
     Ok(())
 }

@@ -273,7 +273,7 @@ async fn scans_have_the_permissions_quota_and_audit_of_change_streams() -> anyho
     until("a revoked permission", async || is_refused(scan_all(&anna).await, "personal").then_some(()).context("kept"))
         .await?;
     ensure!(is_refused(open.next().await, "personal"), "an open scan ends with its permission");
-    owner.drop(&Droppable::Group(GROUP.into()), LIMIT).await?;
+    owner.accepting(stoa_client::Accepted::ALL).drop(&Droppable::Group(GROUP.into()), LIMIT).await?;
     until("a dropped group", async || {
         scan_all(&anna).await.err().filter(|error| error.to_string().contains("NotFound")).context("found")
     })

@@ -94,8 +94,8 @@ async fn read(client: &Client) -> anyhow::Result<()> {
     let answer = view.get(&rows, &options()).await?;
     assert!(answer.is_complete(), "{:?}", answer.failure());
     let columns = Vec::from_iter(answer.columns());
-    assert_eq!(answer.matrix(&columns, -1.0), Some(vec![412.0, -1.0]));
-    assert_eq!(answer.append_matrix(&columns, -1.0, &mut Vec::new()), Some(1));
+    assert_eq!(answer.matrix(&columns, -1.0), Ok(vec![412.0, -1.0]));
+    assert_eq!(answer.append_matrix(&columns, -1.0, &mut Vec::new()), Ok(1));
     let units = columns[0];
     assert_eq!((units.name(), units.to_value(0), units.text(0)), ("units", Value::Int(412), Some("412".to_owned())));
     assert_eq!([0, 1].map(|row| units.status(row)), [ValueStatus::Present, ValueStatus::NotFound]);
@@ -149,7 +149,12 @@ async fn administer(client: &Client) -> anyhow::Result<()> {
 
     let usage = client.usage(&[Subject::View(FullName::parse("the view", "shop/left@1")?)], LIMIT).await;
     assert!(usage[0].training_sets.is_empty());
-    client.drop(&Droppable::View("shop/left@1".to_owned()), LIMIT).await?;
+    let left = Droppable::View("shop/left@1".to_owned());
+    let Err(stoa_client::AdminError::Unaccepted(refusal)) = client.drop(&left, LIMIT).await else {
+        bail!("it has readers")
+    };
+    assert_eq!(refusal.accept, stoa_client::ConsequenceKind::BreakReaders.into());
+    client.accepting(refusal.accept).drop(&left, LIMIT).await?;
     assert_eq!(client.unconfirmed_nodes(LIMIT).await?, []);
     Ok(())
 }

@@ -205,7 +205,7 @@ async fn a_member_leaves(home: &LocalCluster, people: &LocalCluster) -> anyhow::
     fails(run(home, &leave).await?.succeeded(), "grant of crm/item_stock@1")?;
     let (ranking, own) = (client.for_project("shop").await?, people.client("a").await?);
     ensure!(own.consumers("crm/item_stock@1").await?.len() == 1);
-    run(home, &["drop", "view", "shop/shared@1"]).await?.succeeded()?;
+    run(home, &["drop", "view", "shop/shared@1", "--yes"]).await?.succeeded()?;
     run(home, &["drop", "grant", "crm/item_stock@1", "--to", "shop"]).await?.succeeded()?;
     synchronized(home).await?;
     fails(ranking.group("crm/item_stock@1").await, "NotFound")?;

@@ -277,7 +277,7 @@ fn accept(fit: Fit, in_place: InPlace, repository: &Repository) -> Result<bool, 
         Fit::Beside => {}
         Fit::BesideAfterEviction(numbers) => warn("previous generations will be discarded to make room", numbers),
         Fit::InPlace(numbers) if in_place != InPlace::Never => {
-            warn("there is no room for both, so the current rows are deleted first", numbers)
+            warn("there is no room for both, so the current rows must be deleted first", numbers)
         }
         Fit::InPlace(numbers) | Fit::No(numbers) => {
             return Err(Error::Refused(format!("nothing was restored: {numbers}; {REMEDY}")));

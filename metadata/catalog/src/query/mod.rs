@@ -1,6 +1,7 @@
 //! Read-only queries for browsing the catalog: lineage and full-text search. Results contain only what the caller may
 //! see.
 
+mod hazards;
 pub(crate) mod lineage;
 mod review;
 pub(crate) mod search;

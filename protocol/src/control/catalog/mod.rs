@@ -6,6 +6,7 @@ pub mod data_health;
 pub mod default_quota;
 pub(crate) mod definitions;
 pub mod drops;
+pub mod hazard;
 pub mod listing;
 pub mod review;
 pub mod search;

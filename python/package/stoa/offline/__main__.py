@@ -7,11 +7,13 @@ import sys
 import traceback
 import warnings
 from collections.abc import Callable
+from functools import partial
 
 from .._client import connect
 from .._terminal import note
 from ..errors import StoaError
 from ._archive.log_output import start_logging
+from ._command_errors import message_of, run_asking, write_error_file
 
 # The module whose `run_command` runs each command. Only that module is imported.
 COMMANDS = {
@@ -49,9 +51,11 @@ def main() -> int:
     try:
         if job["command"] == "archive":
             report_failure = start_logging()
-        status: int = module.run_command(None if job["command"] == "delta_log" else connect(), job)
+        status = run_asking(partial(module.run_command, None if job["command"] == "delta_log" else connect()), job)
     except (StoaError, OSError) as error:
-        report_failure(f"stoa: {error}")
+        report_failure(f"stoa: {message_of(error)}")
+        if job["command"] == "rollback" and isinstance(error, StoaError):
+            write_error_file(error)
         return 1
     except KeyboardInterrupt:
         return _INTERRUPTED

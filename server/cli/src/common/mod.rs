@@ -1,8 +1,10 @@
 //! Options, output and connection helpers that commands share. Nothing here depends on a command.
 
+pub(crate) mod accept;
 pub(crate) mod confirm;
 pub(crate) mod file_format;
 pub(crate) mod format;
+pub(crate) mod load_error;
 pub(crate) mod locate;
 pub(crate) mod logged;
 pub(crate) mod options;

@@ -1,8 +1,9 @@
 //! `stoa apply`: applies definition files to the catalog.
 
 use clap::Args;
-use stoa_definitions::Applied;
+use stoa_definitions::{Applied, ConsequenceJson};
 
+use crate::common::accept::{self, AcceptArgs};
 use crate::common::confirm::{confirm, confirm_clusters};
 use crate::common::options::Options;
 use crate::common::terminal::{note, print_line};
@@ -11,7 +12,8 @@ use crate::definitions::require_confirmation::RequireConfirmation;
 
 const EXAMPLES: &str = "Examples:
   stoa apply shop.yaml
-  stoa apply definitions/ --delete";
+  stoa apply definitions/ --delete
+  stoa apply definitions/ --delete --accept delete-rows";
 
 /// Apply all definitions in the files atomically. Unchanged definitions are skipped. Use `stoa plan` to preview the
 /// changes.
@@ -20,6 +22,8 @@ const EXAMPLES: &str = "Examples:
 pub struct ApplyCommand {
     #[command(flatten)]
     files: Files,
+    #[command(flatten)]
+    accept: AcceptArgs,
     #[command(flatten)]
     confirmation: RequireConfirmation,
     #[command(flatten)]
@@ -30,10 +34,13 @@ impl ApplyCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let definitions = self.files.load()?;
         let client = self.options.connect.client().await?;
-        let Applied { defined, unchanged, deleted, losses, version, warnings, .. } =
-            stoa_definitions::apply(&client, definitions, self.files.deletes()).await?;
+        let apply = async |accepted| {
+            stoa_definitions::apply(&client.accepting(accepted), definitions.clone(), self.files.deletes()).await
+        };
+        let Applied { defined, unchanged, deleted, losses, consequences, version, warnings, .. } =
+            accept::asking(self.accept.accepted().and(self.files.accepted()), apply).await?;
         warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
-        losses.iter().for_each(|(name, loss)| note(&format!("{name}: {loss}")));
+        accept::report(&consequences);
         // Confirm even if nothing changed, so that repeating the command repeats the check.
         let (unconfirmed, clusters) = (confirm(&client).await, confirm_clusters(&client).await);
         let status = self.confirmation.exit_status(&unconfirmed, clusters.as_deref());
@@ -42,7 +49,7 @@ impl ApplyCommand {
             let json = serde_json::json!({
                 "defined": defined, "unchanged": unchanged, "deleted": deleted, "version": version,
                 "unconfirmed_nodes": unconfirmed, "unconfirmed_clusters": clusters, "losses": losses,
-                "warnings": warnings,
+                "consequences": ConsequenceJson::all(&consequences), "warnings": warnings,
             });
             print_line(&json.to_string())?;
             return Ok(status);

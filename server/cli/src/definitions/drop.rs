@@ -2,18 +2,15 @@
 
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
 use clap::{Args, Subcommand};
-use stoa_client::Client;
 use stoa_client::drops::Droppable;
-use stoa_definitions::{Dependents, Loss, REVIEW_DEADLINE, review_drop};
-use stoa_env::QuicTransport;
-use stoa_protocol::about::{DefinitionId, FullName, Subject};
-use stoa_protocol::change::ChangeRequest;
+use stoa_client::{Accepted, AdminError, ConsequenceKind};
+use stoa_definitions::REVIEW_DEADLINE;
 use stoa_runtime::cli::Connect;
 
+use crate::common::accept::{self, AcceptArgs};
 use crate::common::confirm::{confirm, confirm_clusters};
-use crate::common::terminal::{agrees, is_interactive, note, print_line};
+use crate::common::terminal::{note, print_line};
 use crate::definitions::require_confirmation::RequireConfirmation;
 
 /// The deadline of the catalog change.
@@ -22,14 +19,14 @@ const DROP_DEADLINE: Duration = Duration::from_secs(10);
 const EXAMPLES: &str = "Examples:
   stoa drop view shop/rank_products@1
   stoa drop view shop/rank_products@1 --if-unused
-  stoa drop group shop/household_activity@1
+  stoa drop group shop/household_activity@1 --accept delete-rows
   stoa drop source shop/prices
   stoa drop training-set shop/march
   stoa drop grant customers/household_profile@1 --to-project shop";
 
 /// Remove a view, feature group, source, grant or training set from the catalog. It fails if other definitions
-/// depend on it. For a view or feature group with recent readers or named training sets, it names them and, in a
-/// terminal, asks first.
+/// depend on it. The loss of rows, checkpoints, recent readers or named training sets must be accepted: a terminal asks,
+/// and a script passes --accept.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct DropCommand {
@@ -44,42 +41,27 @@ enum Target {
     View {
         /// Feature view, as PROJECT/NAME@VERSION.
         name: String,
-        /// Show its recent readers and training sets, and drop nothing.
-        #[arg(long)]
-        dry_run: bool,
         #[command(flatten)]
-        in_use: InUse,
+        unused: IfUnused,
         #[command(flatten)]
-        confirmation: RequireConfirmation,
-        #[command(flatten)]
-        connect: Connect,
+        options: DropOptions,
     },
     /// Drop a version of a feature group. Drop its views, sources and grants first. Its rows become inaccessible immediately,
     /// and their memory is freed within seconds to minutes.
     Group {
         /// Feature group, as PROJECT/NAME@VERSION.
         name: String,
-        /// Show its recent readers and how many rows would be deleted, and drop nothing.
-        #[arg(long)]
-        dry_run: bool,
         #[command(flatten)]
-        in_use: InUse,
+        unused: IfUnused,
         #[command(flatten)]
-        confirmation: RequireConfirmation,
-        #[command(flatten)]
-        connect: Connect,
+        options: DropOptions,
     },
     /// Drop a source and its checkpoints. The rows that it wrote stay.
     Source {
         /// Source, as PROJECT/NAME.
         name: String,
-        /// Show how many checkpoints would be deleted, and drop nothing.
-        #[arg(long)]
-        dry_run: bool,
         #[command(flatten)]
-        confirmation: RequireConfirmation,
-        #[command(flatten)]
-        connect: Connect,
+        options: DropOptions,
     },
     /// Drop a named training set. Its files stay.
     TrainingSet {
@@ -96,86 +78,89 @@ enum Target {
         /// Project that holds the grant.
         #[arg(long = "to-project", alias = "to", value_name = "PROJECT")]
         to: String,
-        /// Show which views would be affected, and drop nothing.
-        #[arg(long)]
-        dry_run: bool,
         #[command(flatten)]
-        confirmation: RequireConfirmation,
-        #[command(flatten)]
-        connect: Connect,
+        options: DropOptions,
     },
 }
 
-/// What to do if a view or feature group has dependents.
 #[derive(Debug, Clone, Copy, Default, Args)]
-struct InUse {
-    /// Fail if it was read online in the last 8 days, has named training sets, or a node does not respond. A
-    /// node knows only the readers since its start.
+struct IfUnused {
+    /// Accept delete-rows, and never ask. It then fails if it was read online in the last 8 days, has named training
+    /// sets, or a node does not respond. A node knows only the readers since its start.
     #[arg(long)]
     if_unused: bool,
-    /// Do not ask for confirmation.
+}
+
+#[derive(Debug, Args)]
+struct DropOptions {
+    /// Show the consequences, and drop nothing.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    accept: AcceptArgs,
+    /// Accept all consequences.
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    confirmation: RequireConfirmation,
+    #[command(flatten)]
+    connect: Connect,
 }
 
 impl DropCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
-        let in_use = match self.what {
-            Target::View { in_use, .. } | Target::Group { in_use, .. } => in_use,
-            _ => InUse::default(),
-        };
-        let (connect, confirmation, dry_run, what, label) = match self.what {
-            Target::View { name, dry_run, confirmation, connect, .. } => {
-                (connect, confirmation, dry_run, Droppable::View(name.clone()), format!("view {name}"))
+        match self.what {
+            Target::View { name, unused, options } => {
+                options.run(&format!("view {name}"), &Droppable::View(name.clone()), unused).await
             }
-            Target::Group { name, dry_run, confirmation, connect, .. } => {
-                (connect, confirmation, dry_run, Droppable::Group(name.clone()), format!("group {name}"))
+            Target::Group { name, unused, options } => {
+                options.run(&format!("group {name}"), &Droppable::Group(name.clone()), unused).await
             }
-            Target::Source { name, dry_run, confirmation, connect } => {
-                (connect, confirmation, dry_run, Droppable::Source(name.clone()), format!("source {name}"))
+            Target::Source { name, options } => {
+                options.run(&format!("source {name}"), &Droppable::Source(name.clone()), IfUnused::default()).await
+            }
+            Target::Grant { name, to, options } => {
+                let label = format!("the grants of {name} to {to}");
+                options.run(&label, &Droppable::Grant { group: name, to }, IfUnused::default()).await
             }
             Target::TrainingSet { name, connect } => {
-                crate::common::locate::client_for(&connect, &name)
-                    .await?
-                    .drop_training_set(&name, DROP_DEADLINE)
-                    .await?;
-                return print_line(&format!("training set {name}: dropped")).map(|()| 0);
+                let client = crate::common::locate::client_for(&connect, &name).await?;
+                client.drop_training_set(&name, DROP_DEADLINE).await?;
+                print_line(&format!("training set {name}: dropped")).map(|()| 0)
             }
-            Target::Grant { name, to, dry_run, confirmation, connect } => {
-                let label = format!("the grants of {name} to {to}");
-                (connect, confirmation, dry_run, Droppable::Grant { group: name, to }, label)
-            }
+        }
+    }
+}
+
+impl DropOptions {
+    async fn run(&self, label: &str, what: &Droppable, IfUnused { if_unused }: IfUnused) -> anyhow::Result<u8> {
+        let accepted = match (if_unused, self.yes) {
+            (true, _) => self.accept.accepted().and(ConsequenceKind::DeleteRows),
+            (_, true) => Accepted::ALL,
+            _ => self.accept.accepted(),
         };
-        let client = connect.client().await?;
-        let dependents = Dependents::of_drop(&client, &what, REVIEW_DEADLINE).await;
-        if let Some(objection) = dependents.objection().filter(|_| in_use.if_unused) {
-            bail!(objection);
+        let client = self.connect.client().await?;
+        let assessment = client.accepting(accepted).assess_drop(what, REVIEW_DEADLINE).await?;
+        warn(&assessment.review.warnings);
+        warn(assessment.restart_warning().filter(|_| if_unused || self.dry_run).as_slice());
+        if self.dry_run {
+            accept::report(assessment.consequences());
+            match (assessment.failure.clone(), what) {
+                // The count is of use even if something else must be dropped first.
+                (Some(error), Droppable::Group(_) | Droppable::Source(_)) => {
+                    warn(&[format!("the drop would fail now: {error}")]);
+                }
+                (failure, _) => failure.map_or(Ok(()), Err)?,
+            }
+            print_line(&format!("{label}: dry run, nothing was dropped"))?;
+            return Ok((!assessment.is_counted()).into());
         }
-        warn(dependents.warnings());
-        warn(dependents.restart_warning().filter(|_| in_use.if_unused || dry_run).as_slice());
-        let asks = !dependents.warnings().is_empty() && !dry_run && !in_use.yes && is_interactive();
-        if let Droppable::View(name) = &what
-            && (dry_run || asks)
-        {
-            check_view_drop(&client, name).await?;
-        }
-        ensure!(!asks || agrees(&format!("Drop {label}?"))?, "nothing was dropped");
-        let loss = Loss::of_drop(&client, &what).await;
-        if dry_run {
-            let review = client.review_drop(&what, DROP_DEADLINE).await;
-            let Some(loss) = loss else {
-                warn(&review?.warnings);
-                return print_line(&format!("{label}: dry run, nothing was dropped")).map(|()| 0);
-            };
-            // The count is of use even if something else must be dropped first.
-            warn(&review.map_or_else(|error| vec![format!("the drop would fail now: {error}")], |of| of.warnings));
-            print_line(&format!("{label}: the drop {loss}; dry run, nothing was dropped"))?;
-            return Ok(loss.count().is_none().into());
-        }
-        let review = review_drop(&client, &what, REVIEW_DEADLINE).await;
-        let answer = client.drop(&what, DROP_DEADLINE).await?;
-        loss.iter().for_each(|loss| note(&format!("{label}: the drop {loss}")));
-        warn(&review.warnings);
+        let accepted = match assessment.check() {
+            Err(AdminError::Unaccepted(refusal)) if !if_unused => accept::ask(refusal)?,
+            checked => checked.map(|()| accepted)?,
+        };
+        let answer = client.accepting(accepted).drop(what, DROP_DEADLINE).await?;
+        accept::report(assessment.consequences());
         let (nodes, clusters) = (confirm(&client).await, confirm_clusters(&client).await);
         match answer.dropped {
             // A view or feature group existed when it was looked up, so a count of 0 means that an attempt whose
@@ -183,16 +168,8 @@ impl DropCommand {
             0 if matches!(what, Droppable::Grant { .. }) => print_line(&format!("{label}: nothing to drop"))?,
             _ => print_line(&format!("{label}: dropped"))?,
         }
-        Ok(confirmation.exit_status(&nodes, clusters.as_deref()))
+        Ok(self.confirmation.exit_status(&nodes, clusters.as_deref()))
     }
-}
-
-/// Fails if the cluster would refuse to drop a view.
-async fn check_view_drop(client: &Client<QuicTransport>, name: &str) -> anyhow::Result<()> {
-    let id = DefinitionId::Of(Subject::View(FullName::parse("the name of a view", name)?));
-    let planned = client.plan(&ChangeRequest { definitions: Vec::new(), gone: vec![id], seen: Vec::new() }).await?;
-    ensure!(planned.gone > 0, "there is no view {name}");
-    Ok(())
 }
 
 fn warn(warnings: &[String]) {

@@ -31,7 +31,8 @@ impl PlanCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let wanted = self.files.load()?;
         let client = self.options.connect.client().await?;
-        let Planned { changes, warnings, .. } = stoa_definitions::plan(&client, wanted, self.files.deletes()).await?;
+        let Planned { changes, consequences, warnings, .. } =
+            stoa_definitions::plan(&client, wanted, self.files.deletes()).await?;
         warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
         match self.options.json {
             true => print_line(&serde_json::json!(changes.list()).to_string())?,
@@ -40,6 +41,9 @@ impl PlanCommand {
                 let summary =
                     format!("{created} to create, {changed} to change, {deleted} to delete; {unchanged} unchanged");
                 print_text(&format!("{}{summary}", changes.text()))?;
+                if let Err(refusal) = self.files.accepted().check(&consequences) {
+                    print_line(&format!("To apply the changes marked with !, pass --accept {}", refusal.accept))?;
+                }
             }
         }
         Ok(if self.check && !changes.is_empty() { WOULD_CHANGE } else { 0 })

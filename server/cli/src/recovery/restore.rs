@@ -17,6 +17,7 @@ use stoa_runtime::cli::Connect;
 
 use self::confirm::Answers;
 use crate::cluster::init::{Reached, reach};
+use crate::common::accept::AcceptArgs;
 use crate::common::format::{duration, time};
 use crate::common::terminal::{is_interactive, print_line, print_text};
 use crate::common::time::parse_time;
@@ -26,7 +27,7 @@ use crate::recovery::backup::options::{Access, select_project, take_project};
 const MORE: &str = "Examples:
   stoa restore /mnt/backups/stoa
   stoa restore s3://backups/stoa --key-file backup.key --only shop --dry-run
-  stoa restore s3://backups/stoa --before 2026-12-01T14:30 --group shop/prices@1 --overwrite --no-in-place
+  stoa restore s3://backups/stoa --before 2026-12-01T14:30 --group shop/prices@1 --overwrite
   stoa restore s3://backups/stoa --group shop/prices@1 --as prices_before
 
 Every file is verified before anything is written. If a restore is interrupted, run the same command again.";
@@ -59,10 +60,10 @@ pub struct RestoreCommand {
     /// `stoa rollback` brings them back.
     #[arg(long)]
     overwrite: bool,
-    /// Delete the current rows first, without a memory check. They are unavailable until the restore finishes.
+    /// Accept delete-rows, and delete the current rows first without a memory check. They are unavailable until the restore finishes.
     #[arg(long, requires = "overwrite")]
     in_place: bool,
-    /// Refuse if the current rows would have to be deleted first. Without it, a terminal asks, and a script deletes them.
+    /// Refuse if the current rows would have to be deleted first, even in a terminal or a dry run.
     #[arg(long, requires = "overwrite", conflicts_with = "in_place")]
     no_in_place: bool,
     /// Keep existing definitions and rows, and add the backup's rows. For each value, the newer event wins.
@@ -81,10 +82,15 @@ pub struct RestoreCommand {
     /// Verify the backup and show what would be restored, without writing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Confirm the plan without asking. Empty nodes then form a cluster, and the archiver takes over the history tables of the backup's cluster, accepts
-    /// their gap and rebuilds aggregates. Do not pass it for a copy of a cluster that is still in use.
+    /// Do not ask. Empty nodes then form a cluster.
     #[arg(long)]
     yes: bool,
+    /// Let the archiver take over the history tables of the backup's cluster, accept their gap and rebuild aggregates.
+    /// Do not pass it for a copy of a cluster that is still in use.
+    #[arg(long)]
+    continue_history: bool,
+    #[command(flatten)]
+    accept: AcceptArgs,
     /// Give up the interrupted restore of a feature group, and serve the rows that it has.
     #[arg(long, value_name = "GROUP", conflicts_with_all = ["source", "dry_run", "json"])]
     abandon: Option<String>,
@@ -145,9 +151,9 @@ impl RestoreCommand {
         };
         let ask = |plan: &RestoreReport| {
             if options.in_place != InPlace::Always {
-                confirm::deletion(plan, answers)?;
+                confirm::deletion(plan, self.accept.accepted(), answers)?;
             }
-            confirm::takeover(plan, &manifest, answers)
+            Ok(self.continue_history || confirm::takeover(plan, &manifest, answers)?)
         };
         let reached = reach(&self.connect).await?;
         let forms_cluster = matches!(reached, Reached::Empty(_));
@@ -223,10 +229,10 @@ impl RestoreCommand {
         if let Some(steps) = confirm::describe_takeover(&report, &manifest) {
             let title = match (report.is_confirmed, self.dry_run) {
                 (true, _) => "The archiver will:",
-                (_, true) => "If you confirm it, or pass --yes, the archiver will:",
+                (_, true) => "If you confirm it, or pass --continue-history, the archiver will:",
                 _ => {
                     "This was not confirmed, which is right for a staging copy. If this cluster replaces the original, \
-                     repeat the restore with --merge --yes. The archiver would then:"
+                     repeat the restore with --merge --continue-history. The archiver would then:"
                 }
             };
             print_text(&format!("{title}\n{steps}"))?;

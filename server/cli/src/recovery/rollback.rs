@@ -19,6 +19,7 @@ use stoa_protocol::search::LineageRequest;
 use stoa_protocol::text::timestamp;
 
 use self::target::Target;
+use crate::common::accept::{self, AcceptArgs};
 use crate::common::format::{duration, time};
 use crate::common::options::Options;
 use crate::common::terminal::{note, print_line, print_text, require_confirmation};
@@ -48,9 +49,11 @@ pub struct RollbackCommand {
     /// Keep the current rows, and delete a hidden generation instead.
     #[arg(long, value_name = "GENERATION")]
     discard: Option<Hidden>,
-    /// Do not ask for confirmation.
+    /// Do not ask for confirmation. Without --to, writes from long after the last load must also be accepted.
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    accept: AcceptArgs,
     /// Show what would be undone, without changing anything.
     #[arg(long)]
     dry_run: bool,
@@ -132,6 +135,7 @@ impl RollbackCommand {
     fn run_job(&self, mut job: Value) -> anyhow::Result<u8> {
         (job["group"], job["previous"]) = (self.group.as_str().into(), (self.to == Some(Target::Previous)).into());
         (job["yes"], job["dry_run"], job["json"]) = (self.yes.into(), self.dry_run.into(), self.options.json.into());
+        job["accept"] = serde_json::to_value(&self.accept)?["accept"].take();
         python::execute(&self.options.connect, python::job("rollback", &job)?)
     }
 
@@ -155,7 +159,9 @@ impl RollbackCommand {
             }
             None => {
                 let current = client.fence_generation(&self.group, generations.current.id).await?;
-                plan(client, generations, &current, &hidden).await?
+                let planned = plan(client, generations, &current, &hidden).await?;
+                self.check_later_writes(client, generations, &current).await?;
+                planned
             }
         };
         if !self.options.json {
@@ -176,6 +182,23 @@ impl RollbackCommand {
             (.., Some(_)) => print_line("Deleted.")?,
         }
         Ok(0)
+    }
+
+    /// Without a target, the user may not know of writes since the switch. Sources repeat theirs, and cannot be told from
+    /// other writers.
+    async fn check_later_writes(
+        &self,
+        client: &Client,
+        generations: &Generations,
+        current: &FencedGeneration,
+    ) -> anyhow::Result<()> {
+        let later = target::later_writes(generations, current.written_us).filter(|_| self.to.is_none());
+        let Err(refusal) = self.accept.accepted().check(&later) else { return Ok(()) };
+        let sources = client.sources(None, REQUEST_LIMIT).await?.sources;
+        if !sources.iter().any(|source| source.group == generations.current.id) {
+            accept::ask(refusal)?;
+        }
+        Ok(())
     }
 
     async fn apply(&self, client: &Client, hidden: &FencedGeneration) -> anyhow::Result<()> {

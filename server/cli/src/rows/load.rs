@@ -5,7 +5,6 @@ mod bar;
 pub(crate) mod buckets;
 mod causes;
 mod convert;
-pub(crate) mod error;
 mod offline;
 mod output;
 mod preview;
@@ -19,24 +18,25 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::{Args, ValueEnum};
-use stoa_client::Client;
+use stoa_client::{Accepted, Client};
 use stoa_env::{BootTime, Clock, QuicTransport, RealClock};
 use stoa_load::{
     self as load, Conversion, JobOptions, JobOutcome, JobReport, LoadFailure, LoadReport, LoadRequest, OnBad, OpenLoad,
-    PreviewInput, TableInput, UnknownColumns,
+    PreviewInput, TableInput, Tolerance, UnknownColumns,
 };
 use stoa_runtime::cli::Connect;
 
 use self::bad_rows::BadRowsFile;
 use self::bar::LoadProgress;
 use self::buckets::Buckets;
-use self::error::FailedLoad;
 use self::preview::FilePreview;
 use self::progress_file::ProgressFile;
 use self::report::FileOutcome;
 pub(crate) use self::report::describe_checks;
 use self::table::{TableArgs, Tables};
+use crate::common::accept::{self, AcceptArgs};
 use crate::common::file_format::FileFormatArgs;
+use crate::common::load_error::FailedLoad;
 use crate::common::terminal::{print_line, print_text};
 
 /// The exit status when `--on-bad report` has skipped invalid rows.
@@ -71,11 +71,14 @@ pub struct LoadCommand {
     #[arg(long)]
     name: Option<String>,
     /// Replace all rows with those of the files, in one switch. `stoa rollback` undoes it.
-    #[arg(long, conflicts_with = "convert")]
+    #[arg(long, conflicts_with = "convert", group = "removes_rows")]
     replace: bool,
-    /// Refuse a replacement that reduces the number of rows by more than this fraction, from 0 to 1. Default: 0.5.
-    #[arg(long, value_name = "FRACTION", requires = "replace", value_parser = fraction)]
+    /// With --replace or --changes, losing more than this fraction of the rows is the consequence delete-rows. From 0
+    /// to 1. Default: 0.5.
+    #[arg(long, value_name = "FRACTION", requires = "removes_rows", value_parser = fraction)]
     max_shrink: Option<f64>,
+    #[command(flatten)]
+    accept: AcceptArgs,
     /// Load events even if they overlap a period that aggregates have counted.
     #[arg(long)]
     force: bool,
@@ -170,7 +173,12 @@ impl LoadCommand {
         let status = match self.dry_run {
             _ if self.convert => self.convert(&client, &buckets, &bar).await,
             true => self.preview_all(&client, &buckets, &bar).await,
-            false => self.exclusively(&client, Box::pin(self.load_and_report(&client, &buckets, &bar))).await,
+            false => {
+                let load = async |accepted| {
+                    self.exclusively(&client, Box::pin(self.load_and_report(&client, &buckets, &bar, accepted))).await
+                };
+                accept::asking(self.accept.accepted(), load).await
+            }
         };
         bar.finish()?;
         status
@@ -189,6 +197,9 @@ impl LoadCommand {
             Some(table) => Conversion::of_table(table, group.definition(), &request)?,
             None => Conversion::of_file(buckets.of(file), group.definition(), &request)?,
         };
+        if let Some((table, read)) = tables.inputs[0].as_ref().zip(conversion.table()) {
+            self.tolerance().check_changes(group.definition(), table, read)?;
+        }
         conversion.set_checker(load::load_checker(&group, self.for_replacement));
         convert::run(&conversion, file, &tables, bar)?;
         if let Some(table) = tables.inputs[0].as_ref().filter(|_| self.table.mark_pending) {
@@ -202,15 +213,16 @@ impl LoadCommand {
         client: &Client<QuicTransport>,
         buckets: &Buckets,
         bar: &Arc<LoadProgress>,
+        accepted: Accepted,
     ) -> anyhow::Result<u8> {
         let started = RealClock.boot();
         let tables = self.tables_or_refusal(client, buckets).await?;
-        let (mut outcome, mut job) = self.load_all(client, buckets, &tables, bar, started).await;
+        let (mut outcome, mut job) = self.load_all(client, buckets, &tables, bar, started, accepted).await;
         if let Some(version) = tables.interrupted.filter(|_| outcome[0].failure.is_none()) {
             let later = self.tables_or_refusal(client, buckets).await?;
             if later.inputs.iter().flatten().any(|input| input.table.version != version) {
                 let LoadReport { rows_read, rows_bad, .. } = outcome[0].report;
-                (outcome, job) = self.load_all(client, buckets, &later, bar, started).await;
+                (outcome, job) = self.load_all(client, buckets, &later, bar, started, accepted).await;
                 let counts = format!("{rows_read} rows, {rows_bad} of them rejected");
                 outcome[0]
                     .report
@@ -254,6 +266,7 @@ impl LoadCommand {
         tables: &Tables,
         bar: &Arc<LoadProgress>,
         command_start: BootTime,
+        accepted: Accepted,
     ) -> (Vec<FileOutcome>, JobReport) {
         let (start, mut inputs) = (RealClock.boot(), Vec::with_capacity(self.files.len()));
         let elapsed_s = || RealClock.boot().since(start).as_secs_f64();
@@ -268,6 +281,7 @@ impl LoadCommand {
         }
         let reads = Vec::from_iter(inputs.iter().map(|input| input.source().table()));
         let mut options = self.job_options();
+        options.tolerance.accepted = accepted;
         options.prepared_for = RealClock.boot().since(command_start);
         let JobOutcome { written, result, .. } = load::run_job(inputs, &options, bar.clone()).await;
         let other_s = elapsed_s() - written.iter().map(|(_, time)| time.as_secs_f64()).sum::<f64>();
@@ -327,9 +341,14 @@ impl LoadCommand {
         load::MemoryEstimate::of_inputs(inputs, self.replace).await
     }
 
+    fn tolerance(&self) -> Tolerance {
+        Tolerance { max_shrink: self.max_shrink.unwrap_or(load::MAX_SHRINK), accepted: self.accept.accepted() }
+    }
+
     fn job_options(&self) -> JobOptions {
         let mut options = JobOptions::default();
-        options.replace = self.replace.then(|| self.max_shrink.unwrap_or(load::MAX_SHRINK));
+        options.replace = self.replace;
+        options.tolerance = self.tolerance();
         (options.rewrite, options.force, options.input) = (self.rewrite, self.force, self.input.clone());
         options
     }
@@ -384,15 +403,18 @@ impl LoadCommand {
         }
         let failed = files.iter().filter(|file| file.outcome.failure.is_some()).count();
         if self.table.changes && failed == 0 {
-            self.open(client, buckets, &self.files[0], tables.inputs[0].as_ref()).await?.check_changes().await?;
+            self.open(client, buckets, &self.files[0], tables.inputs[0].as_ref())
+                .await?
+                .check_changes(self.tolerance())
+                .await?;
         }
         let mut replaced = None;
-        if let Some(max_shrink) = self.job_options().replace.filter(|_| failed == 0) {
+        if self.replace && failed == 0 {
             let mut inputs = Vec::with_capacity(self.files.len());
             for (file, table) in self.files.iter().zip(&tables.inputs) {
                 inputs.push(self.open(client, buckets, file, table.as_ref()).await?);
             }
-            replaced = Some(load::preview_replacement(inputs, max_shrink).await?);
+            replaced = Some(load::preview_replacement(inputs, self.tolerance()).await?);
         }
         let memory = if failed == 0 { self.estimate(client, buckets, &tables).await } else { None };
         let missing = if self.replace { "cleared" } else { "left unchanged" };

@@ -7,15 +7,18 @@ use stoa_env::PeerIdentity;
 use stoa_protocol::added_operations::{self, AddedKind, AddedOperation, AnyKind};
 use stoa_protocol::checks::CHECKED_AGAINST;
 use stoa_protocol::generation::GenerationCommand;
+use stoa_protocol::hazard::Acceptance;
 use stoa_protocol::message::decode_request;
 use stoa_protocol::operations::{CLIENT_VERSION, Permission, REQUEST_ID};
 use stoa_protocol::recent_writes::RecentWritesRequest;
+use stoa_protocol::row_count::{CountRequest, WITH_VALUES};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
 
 use crate::maintenance::Maintenance;
 use crate::maintenance::erasure::key_features;
 use crate::metadata::Attempt;
+use crate::metadata::catalog::acceptance::read_acceptance;
 use crate::services::Services;
 
 impl Services {
@@ -27,6 +30,7 @@ impl Services {
         timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
         let (state, mut attempt) = (self.ctx.state(), Attempt { timeout, id: None });
+        let mut acceptance = Acceptance::default();
         // Decodes the request, identifies the caller, and yields `(principal, message)`. It also sets `attempt.id`, and
         // returns from this function if a check fails or the request has already been applied.
         macro_rules! request {
@@ -34,6 +38,7 @@ impl Services {
                 let (caller, request) =
                     decode_request::<Tagged<<added_operations::$kind as AddedOperation>::Request>>(body)?;
                 attempt.id = request.fields.value(REQUEST_ID)?;
+                read_acceptance(AnyKind::Added(kind), &request.fields, &mut acceptance)?;
                 // Answer a retry with the stored response before any check, because the first attempt may have removed
                 // the caller's permission.
                 if let Some(response) = attempt.id.and_then(|id| state.outcome(id)) {
@@ -64,9 +69,13 @@ impl Services {
         }
         let Maintenance { backups, data_health, erasure, federation, generations, .. } = &self.maintenance;
         let response = match kind {
-            AddedKind::ChangeExtended => self.catalog.change(request!(ChangeExtended), attempt).await,
+            AddedKind::ChangeExtended => self.catalog.change(request!(ChangeExtended), acceptance, attempt).await,
             AddedKind::PlanExtended => self.catalog.plan(request!(PlanExtended), timeout).await,
-            AddedKind::ReviewChange => Ok(self.catalog.review(request!(ReviewChange), timeout).await?.to_bytes()),
+            AddedKind::ReviewChange => Ok(self
+                .catalog
+                .review(request!(ReviewChange), client_version!(ReviewChange), timeout)
+                .await?
+                .to_bytes()),
             AddedKind::BackupExtended => {
                 backups.backup_command(request!(BackupExtended), client_version!(BackupExtended), attempt).await
             }
@@ -107,6 +116,14 @@ impl Services {
             AddedKind::ListBackupDestinations => {
                 backups.backup_destinations(request!(ListBackupDestinations), timeout).await
             }
+            AddedKind::GetDirectoryChanges => {
+                request!(GetDirectoryChanges);
+                Ok(self
+                    .metadata
+                    .read_metadata(timeout, |machine| machine.state().directory_changes())
+                    .await?
+                    .to_bytes())
+            }
             AddedKind::AddBackupDestination => {
                 backups.add_backup_destination(request!(AddBackupDestination), attempt).await
             }
@@ -135,7 +152,10 @@ impl Services {
                 federation.describe_copy(request!(DescribeCopy), &fields, timeout).await
             }
             AddedKind::MovedAfter => self.catalog.moved_after(request!(MovedAfter), timeout).await,
-            AddedKind::CountRows => Ok(self.reads.count_rows(request!(CountRows), timeout).await?.to_bytes()),
+            AddedKind::CountRows => {
+                let features = decode_request::<Tagged<CountRequest>>(body)?.1.fields.value(WITH_VALUES)?;
+                Ok(self.reads.count_rows(request!(CountRows), features.unwrap_or_default(), timeout).await?.to_bytes())
+            }
             AddedKind::GetDataHealth => {
                 let (request, version) = (request!(GetDataHealth), client_version!(GetDataHealth));
                 Ok(Box::pin(data_health.report_data_health(request, version, timeout)).await?.to_bytes())

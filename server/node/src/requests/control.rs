@@ -6,10 +6,11 @@ use bytes::Bytes;
 use stoa_catalog::{Principal, Visibility};
 use stoa_env::PeerIdentity;
 use stoa_protocol::codec::Wire;
-use stoa_protocol::extension::{Extended, ExtensionMap};
+use stoa_protocol::extension::Extended;
 use stoa_protocol::external_record::{EXTERNAL_RECORD, WANTS_EXTERNAL_RECORD};
 use stoa_protocol::frame::{FrameHeader, FramedBody};
 use stoa_protocol::generation::RESTORE_COUNTS;
+use stoa_protocol::hazard::Acceptance;
 use stoa_protocol::machine::{MACHINE, WANTS_MACHINE};
 use stoa_protocol::message::{Empty, Kind, NewestSessionRequest};
 use stoa_protocol::operations::{CLIENT_VERSION, ControlKind, Operation, Permission, REQUEST_ID, of};
@@ -19,16 +20,16 @@ use stoa_protocol::tagged::{Tagged, TaggedFields};
 use stoa_protocol::timeline::{TIMELINES, WANTS_TIMELINES};
 use stoa_protocol::zone::{WANTS_ZONE_ALIASES, ZONE_ALIASES, ZoneAliases};
 use stoa_protocol::{ErrorBody, ErrorCode};
-use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
+use stoa_raft::metadata::ClusterMetadata;
 
 use super::{PostStartOptions, decode_control};
-use crate::access::audit::describe_changes;
 use crate::access::{check_not_dropped, mirrors, open_group};
 use crate::context::CATALOG_WAIT_MAX;
 use crate::maintenance::erasure::{lists, page, plan};
 
 use crate::maintenance::{Maintenance, federation};
 use crate::metadata::Attempt;
+use crate::metadata::catalog::acceptance::read_acceptance;
 use crate::metadata::catalog::listing::list;
 use crate::metadata::catalog::older_clients::{
     ListsDefinitions, check_definitions, check_extensions, encode_group, encode_view,
@@ -48,6 +49,7 @@ impl Services {
         let state = self.ctx.state();
         let catalog = &state.catalog;
         let mut attempt = Attempt { timeout, id: None };
+        let mut acceptance = Acceptance::default();
         // Decodes, authenticates and authorizes the request, and evaluates to `(principal, request)`.
         macro_rules! request {
             ($kind:ident) => {{
@@ -58,6 +60,7 @@ impl Services {
             ($kind:ident, for) => {{
                 let (caller, Tagged { message: request, fields }) = decode_control::<of::$kind>(&body)?;
                 attempt.id = fields.value(REQUEST_ID)?;
+                read_acceptance(of::$kind::KIND.into(), &fields, &mut acceptance)?;
                 // Answer a retry with the stored response before any check. The first attempt may have removed
                 // something that the checks need, even the caller's API key.
                 if let Some(response) = attempt.id.and_then(|id| state.outcome(id)) {
@@ -159,7 +162,7 @@ impl Services {
                 let (who, Empty) = request!(Open);
                 Ok(self.metadata.open_projects(&who, &state).to_bytes())
             }
-            ControlKind::Change => self.catalog.change(without_extensions(request!(Change)), attempt).await,
+            ControlKind::Change => self.catalog.change(without_extensions(request!(Change)), acceptance, attempt).await,
             ControlKind::Fates => {
                 let (project, who, request) = request!(Fates, for);
                 check_not_dropped(&state, request.group)?;
@@ -184,27 +187,8 @@ impl Services {
                 let (_, request) = request!(NewestSessions);
                 self.writes.newest_session(request, timeout).await.map(|answer| answer.to_bytes())
             }
-            ControlKind::Apply => {
-                let (who, request) = request!(Apply);
-                catalog.may_change(&who, &request.definitions, &[])?;
-                self.catalog.check_removed_mirrors(&request.definitions, timeout).await?;
-                let changes = describe_changes(catalog, &request.definitions, &ExtensionMap::new(), &[]);
-                let Some(changes) = changes else {
-                    return self.catalog.define(&who, request, attempt).await.map(|body| body[..].into());
-                };
-                self.access.audited(&who, "change", changes, self.catalog.define(&who, request, attempt)).await
-            }
-            ControlKind::Drop => {
-                let (who, request) = request!(Drop);
-                catalog.may_drop(&who, &request)?;
-                let dropped_ids = catalog.all_deleted(&[], &catalog.ids_of(&request));
-                let changes = describe_changes(catalog, [], &ExtensionMap::new(), &dropped_ids);
-                let command = MetadataCommand::Drop(request);
-                let Some(changes) = changes else {
-                    return self.metadata.change_catalog(command, attempt).await.map(|body| body[..].into());
-                };
-                self.metadata.change_audited(&who, "change", changes, command, attempt).await
-            }
+            ControlKind::Apply => self.catalog.define(request!(Apply), acceptance, attempt).await,
+            ControlKind::Drop => self.catalog.drop_one(request!(Drop), acceptance, attempt).await,
             ControlKind::Status => {
                 let (_, Empty) = request!(Status);
                 Ok(health.status().to_bytes())

@@ -22,7 +22,7 @@ async fn define(client: &TestClient, number: i64) {
 
 async fn drop_both(client: &TestClient) {
     for what in [Droppable::View(VIEW.into()), Droppable::Group(GROUP.into())] {
-        client.drop(&what, LIMIT).await.unwrap();
+        client.accepting(stoa_client::Accepted::ALL).drop(&what, LIMIT).await.unwrap();
     }
 }
 

@@ -63,7 +63,7 @@ async fn extensions_reach_every_node_and_the_snapshot_and_are_dropped_with_their
     let restored = ClusterMetadata::from_bytes(&node.state().to_bytes()).unwrap();
     assert!(request.extensions.iter().all(|(subject, of)| restored.catalog.extensions(subject) == Some(of)));
 
-    client.drop(&Droppable::View("shop/row@1".into()), LIMIT).await.unwrap();
+    client.accepting(stoa_client::Accepted::ALL).drop(&Droppable::View("shop/row@1".into()), LIMIT).await.unwrap();
     let gone = request.base.definitions.iter().map(|definition| definition.id()).collect();
     client.change(&ChangeRequest { definitions: Vec::new(), gone, seen: Vec::new() }, LIMIT).await.unwrap();
     apply(&client, &documents("")).await;
@@ -241,6 +241,8 @@ async fn every_added_operation_checks_the_callers_permissions() {
             AddedKind::ReportChecks => ((group.id, 0_u64), stoa_protocol::checks::CheckResults::default()).to_bytes(),
             // These leave out what the caller may not see.
             AddedKind::ListErasures | AddedKind::ListHistoryWork | AddedKind::GetDefaultQuota => continue,
+            // Only a development cluster has any, and whoever may back up a project needs them.
+            AddedKind::GetDirectoryChanges => continue,
             AddedKind::UpdateErasures => stoa_protocol::erasure_status::ErasureUpdate::Settle.to_bytes(),
             AddedKind::ListHistoryDestinations => {
                 stoa_protocol::erasure::ErasureScope { columns: group.entity.keys.clone(), excluded: vec![] }.to_bytes()

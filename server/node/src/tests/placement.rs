@@ -102,6 +102,7 @@ async fn a_command_whose_response_is_lost_reports_what_it_did() {
     let client = client(&cluster).await;
     apply(&client, shop!()).await;
     cluster.net.lose_next_success(Kind::Drop);
-    let response = client.drop(&Droppable::Group("shop/row@1".into()), LIMIT).await.unwrap();
+    let response =
+        client.accepting(stoa_client::Accepted::ALL).drop(&Droppable::Group("shop/row@1".into()), LIMIT).await.unwrap();
     assert_eq!(response.dropped, 1);
 }

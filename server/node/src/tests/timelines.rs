@@ -149,7 +149,7 @@ async fn a_session_follows_a_recreated_group_only_to_the_same_names_and_types() 
         (shop!("features: [{name: other, type: String}, {name: number, type: Int64}]"), Ok(8)),
         (shop!(), Ok(8)),
     ] {
-        client.drop(&Droppable::Group(NAME.into()), LIMIT).await.unwrap();
+        client.accepting(stoa_client::Accepted::ALL).drop(&Droppable::Group(NAME.into()), LIMIT).await.unwrap();
         apply(&client, definition).await;
         let results = writer.write_rows(&Vec::from_iter((0..8).map(row))).await.unwrap();
         assert_eq!(results.iter().flat_map(|batch| &batch.rows).map(|at| 1 << at).sum::<u32>(), 0xff);

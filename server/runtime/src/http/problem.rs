@@ -4,6 +4,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use stoa_client::{AdminError, ReadError, RowsError, WriteError};
+use stoa_definitions::ConsequenceJson;
 use stoa_protocol::{DecodeError, ErrorBody, ErrorClass, ErrorCode};
 use utoipa::ToSchema;
 
@@ -14,6 +15,7 @@ pub(super) struct Problem {
     pub status: StatusCode,
     pub error: ErrorBody,
     pub may_have_written: Option<bool>,
+    pub consequences: Option<Box<[ConsequenceJson]>>,
 }
 
 /// Problem details (RFC 9457).
@@ -36,6 +38,9 @@ pub(super) struct ProblemDetails {
     /// For a write, delete or log request: whether any of its rows were, or may still be, applied. Unknown if absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     may_have_written: Option<bool>,
+    /// With the code `Unaccepted`: the consequences whose kinds are missing from `accept`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    consequences: Option<Vec<ConsequenceJson>>,
 }
 
 impl Problem {
@@ -64,7 +69,8 @@ impl Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let Self { status, error: ErrorBody { code, message, retry_after_ms, .. }, may_have_written } = self;
+        let Self { status, error: ErrorBody { code, message, retry_after_ms, .. }, may_have_written, consequences } =
+            self;
         let details = ProblemDetails {
             r#type: format!("urn:stoa:error:{code:?}"),
             title: status.canonical_reason().unwrap_or_default(),
@@ -74,6 +80,7 @@ impl IntoResponse for Problem {
             number: code.number(),
             retry_after_ms,
             may_have_written,
+            consequences: consequences.map(Vec::from),
         };
         let mut response = (status, [(header::CONTENT_TYPE, PROBLEM_JSON)], axum::Json(details)).into_response();
         response.headers_mut().extend(match status.as_u16() {
@@ -93,7 +100,7 @@ impl From<ErrorBody> for Problem {
         let status = match error.code {
             ErrorCode::Forbidden => StatusCode::FORBIDDEN,
             ErrorCode::NotFound => StatusCode::NOT_FOUND,
-            ErrorCode::Conflict | ErrorCode::SchemaMismatch => StatusCode::CONFLICT,
+            ErrorCode::Conflict | ErrorCode::SchemaMismatch | ErrorCode::Unaccepted => StatusCode::CONFLICT,
             ErrorCode::WrongCluster => StatusCode::MISDIRECTED_REQUEST,
             ErrorCode::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             ErrorCode::QuotaExceeded => StatusCode::TOO_MANY_REQUESTS,
@@ -102,7 +109,7 @@ impl From<ErrorBody> for Problem {
             code if code.class() == ErrorClass::Reject => StatusCode::UNPROCESSABLE_ENTITY,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
-        Self { status, error, may_have_written: None }
+        Self { status, error, may_have_written: None, consequences: None }
     }
 }
 
@@ -154,6 +161,11 @@ impl From<AdminError> for Problem {
     fn from(error: AdminError) -> Self {
         match error {
             AdminError::Rejected { error: last, .. } | AdminError::NotDone { last, .. } => last.to_body().into(),
+            AdminError::Unaccepted(refusal) => {
+                let message = format!("{}. If that is intended, pass accept={}", refusal.summary(), refusal.accept);
+                let consequences = Some(ConsequenceJson::all(&refusal.consequences).into());
+                Self { consequences, ..Self::new(ErrorCode::Unaccepted, message) }
+            }
             AdminError::NoNode { .. } => Self::new(ErrorCode::NotFound, error),
             _ => Self::invalid(error),
         }

@@ -39,7 +39,7 @@ def backup_and_restore(test: Scenario) -> None:
     _write_file(test, "prices.csv", ["price"], _PRICE_ROWS, "&")
     test.release.run("stoa", "load", _PRICES, "prices.csv")
     _back_up(test)
-    test.release.run("stoa", "drop", "group", _PRICES)
+    test.release.run("stoa", "drop", "group", _PRICES, "--yes")
     test.release.run("stoa", "restore", "/backups", "--group", _PRICES)
     test.release.run("stoa", "dump", _PRICES, "prices.parquet")
     test.release.run("python3", "-c", _COMPARE_PRICES)
@@ -62,7 +62,7 @@ def memory_limit(test: Scenario) -> None:
     used, limit = (test.release.metric(_NODE, f"stoa_memory_{name}_bytes") for name in ("used", "limit"))
     say(f"   the load was refused at {used / 2**20:.0f} of {limit / 2**20:.0f} MiB")
     assert used > _FULL_SHARE_MIN * limit, "the load did not get near the limit"
-    test.release.run("stoa", "drop", "group", _WIDE)
+    test.release.run("stoa", "drop", "group", _WIDE, "--yes")
 
 
 def _define(test: Scenario, name: str, features: list[str]) -> None:

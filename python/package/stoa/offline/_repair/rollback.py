@@ -4,7 +4,6 @@ See server/cli/src/recovery/rollback.rs.
 """
 
 import json
-import os
 import re
 import shlex
 import sys
@@ -13,22 +12,23 @@ from contextlib import closing
 from dataclasses import replace
 from datetime import datetime, timedelta
 from itertools import pairwise
-from pathlib import Path
 from typing import Any
 
 import pyarrow.compute as pc
 
 from ... import _native
 from ..._client import Client
+from ..._consequences import require
 from ..._group import Group
 from ..._load_job import LoadJob, Part
 from ..._loads import Load, mark_rolled_back
 from ..._progress import Meter
+from ..._reports import Consequence
 from ..._terminal import join_lines, print_line, print_text
-from ...errors import Conflict, Forbidden, InvalidInput, StoaError, Unavailable
+from ...errors import Conflict, Forbidden, InvalidInput, Unavailable
 from .._erasure.pending_erasures import hide_erased
 from .._queries.events import IS_EVENT, has_offset
-from .._queries.live_rows import count_live
+from .._queries.live_rows import count_live, mean_value_bytes
 from .._tables.locate import current_tables, statuses_of
 from .._tables.pins import files_of_span
 from .._tables.schema import GroupSpec
@@ -51,15 +51,8 @@ SKEW_US_MAX = 250_000
 
 
 def run_command(client: Client, job: Mapping[str, Any]) -> int:
-    try:
-        with closing(Meter(not job["json"])) as meter:
-            _run(client.group(job["group"]), job, meter)
-    except StoaError as error:
-        # `Group.rollback` reads this, and raises the error again.
-        if path := os.environ.get("STOA_ERROR_FILE"):
-            failure = {"message": str(error), "code": error.code or type(error).__name__}
-            Path(path).write_text(json.dumps(failure | {"unavailable": isinstance(error, Unavailable)}))
-        raise
+    with closing(Meter(not job["json"])) as meter:
+        _run(client.group(job["group"]), job, meter)
     return 0
 
 
@@ -74,7 +67,7 @@ def _run(group: Group, job: Mapping[str, Any], meter: Meter) -> None:
         hide_erased(group._link, [table])
     to_us = _before_last_change(group, table.state, job) if job["to_us"] is None else job["to_us"]
     if is_offline and job["to_us"] is None and not job["previous"]:
-        check_is_last(table, to_us, last_change_us(table.state), "its last load")
+        require(later_writes(table, last_change_us(table.state), "its last load"), job["accept"])
     _check(table, to_us)
     loads, has_sources = group.loads(), bool(group._open().sources())
     _check_same_group(table, loads, to_us)
@@ -83,7 +76,8 @@ def _run(group: Group, job: Mapping[str, Any], meter: Meter) -> None:
     if job["undoes"] and not job["previous"]:
         load = next((load for load in loads if load.started_us == to_us), None)
         if not has_sources:
-            check_is_last(table, to_us, max(to_us, load.ended_us or 0) if load else to_us, job["undoes"])
+            ended_us = max(to_us, load.ended_us or 0) if load else to_us
+            require(later_writes(table, ended_us, job["undoes"]), job["accept"])
         if load and not job.get("exact"):
             to_us = before_first_write(table, load)
     report = _plan(group, table, to_us, job["undoes"]) | {"group": group.name, "dry_run": job["dry_run"]}
@@ -166,15 +160,12 @@ def _without_undone_rollbacks(state: State) -> State:
     return state
 
 
-def check_is_last(table: Table, to_us: int, ended_us: int, load: str) -> None:
+def later_writes(table: Table, ended_us: int, load: str) -> list[Consequence]:
     """Small frames and older clients leave no load record, so the user may mean one of those."""
     files = [file for file in table.files if "_arrival_time" in file.bounds and not table.state.is_staged(file)]
-    if (last_us := max((file.bounds["_arrival_time"][1] for file in files), default=0)) > ended_us + _LATER_US:
-        name = table.spec.name
-        raise InvalidInput(
-            f"{name} was written at {format_time(last_us)}, long after {load}; pass --to with the time to return to. "
-            f"To undo both, run `stoa rollback {name} --to {_exact_time(to_us)}`"
-        )
+    last_us = max((file.bounds["_arrival_time"][1] for file in files), default=0)
+    message = f"also undoes the writes until {format_time(last_us)}, long after {load}"
+    return [Consequence("undo-writes", f"group {table.spec.name}", None, message)] * (last_us > ended_us + _LATER_US)
 
 
 def before_first_write(table: Table, load: Load) -> int:
@@ -271,7 +262,9 @@ def _plan(group: Group, table: Table, to_us: int, undoes: str | None) -> dict[st
     lines.append(f"It replaces {_rows(current, 'current')} with {_rows(earlier, 'earlier')} from history.")
     if sources := group._open().sources():
         lines.append(f"The records of these Kafka sources are kept: {', '.join(sources)}.")
-    if group.online and (eviction := _native.check_room(group._open(), earlier)):
+    # The check measures the current rows, if there are any.
+    value_bytes = mean_value_bytes(table, segments.stored_at(to_us)) if group.online and not current else 0
+    if group.online and (eviction := _native.check_room(group._open(), earlier, value_bytes)):
         lines.append(f"note: {eviction}")
     return {"summary": join_lines(lines), "undoes_writes_since": since, "replaced_rows": current, "rows": earlier}
 

@@ -15,10 +15,11 @@ import pyarrow.compute as pc
 
 from ... import _native
 from ..._client import Client
+from ..._consequences import require
 from ..._group import Group
 from ..._program import ProcessResult
 from ..._progress import Meter
-from ..._reports import WriteReport
+from ..._reports import Consequence, WriteReport
 from ..._terminal import print_text
 from ..._write import WriteOptions, arguments_of, is_direct, options_of, time_of
 from ...errors import BadRows, Conflict, InvalidInput, Unavailable
@@ -136,7 +137,9 @@ class _OfflineGroup(Target):
         self.mode = "replace" if options.get("replace") else "changes" if options.get("changes") else "merge"
         self.meter, self.is_new, self.is_overwritten, self.is_load = meter, False, False, False
         self.replaced: dict[str, int] | None = None
-        rest = {name: value for name, value in options.items() if name not in ("replace", "max_shrink", "at")}
+        # The conversion checks how many rows a load of changes removes.
+        own = ("replace", "at") if self.mode == "changes" else ("replace", "max_shrink", "at")
+        rest = {name: value for name, value in options.items() if name not in own}
         if not self._open().event_time():
             rest["at"] = options.get("at") or self.now()
         self.options = cast(WriteOptions, rest)
@@ -202,6 +205,7 @@ class _Load(Attempt):
         self._began_after_order = table.state.order
         self._repeats_us: int | None = None
         self._has_named_rows, self._counts_events = False, bool(self.spec.aggregates) and not self._replaces
+        self.ignores_load_time = self._counts_events and target.has_load_time
         if target.is_new:
             self.name = str(uuid4())
 
@@ -311,10 +315,9 @@ class _Load(Attempt):
         after = total.rows_added if self._dry_run else count_live(self.table, [span_of_block(self._block)], total.files)
         if before and (shrink := (before - after) / before) > self._target.max_shrink:
             enough = math.ceil(shrink * 100) / 100
-            raise InvalidInput(
-                f"the input would replace the {before:,} rows of {self.spec.name} with {after:,}, so nothing was "
-                f"changed; if that is intended, use max_shrink={enough} (--max-shrink {enough})"
-            )
+            message = f"the input replaces {before} live rows with {after} (--max-shrink {enough} allows that)"
+            shrinks = Consequence("delete-rows", f"group {self.spec.name}", before - after, message)
+            require([shrinks], self._options.get("accept"))
         self._target.replaced = {"rows_before": before, "rows_after": after}
 
     def _may_tie(self, total: BackfillPart) -> bool:
@@ -380,7 +383,8 @@ def _add_files(target: _OfflineGroup, files: list[str], each: list[FileReport], 
     fingerprints: list[str] = []
     reports, listed = [], ""
 
-    def start(fingerprint: str, rows: int | None) -> None:
+    def start(dated: str, undated: str, rows: int | None) -> None:
+        fingerprint = undated if attempt.ignores_load_time else dated
         if skips_known and (fingerprint in fingerprints or attempt.is_repeat(attempt.table.state, fingerprint, rows)):
             raise CompletedBefore
         fingerprints.append(fingerprint)

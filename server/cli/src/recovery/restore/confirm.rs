@@ -3,13 +3,12 @@
 use anyhow::ensure;
 use stoa_backup::{Error, GroupOutcome, Manifest, RestoreReport};
 use stoa_erasure::count;
+use stoa_protocol::consequence::{Accepted, Consequence, ConsequenceKind};
 
+use crate::common::accept;
 use crate::common::format::time;
 use crate::common::takeover;
-use crate::common::terminal::{agrees, note, print_line, print_text, read_answer};
-
-const NOT_DELETED: &str = "nothing was restored; add memory, restore fewer feature groups at a time with --group, or \
-    pass --in-place to delete the current rows first";
+use crate::common::terminal::{agrees, note, print_text};
 
 /// Where the answers come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,7 +16,7 @@ pub(super) enum Answers {
     /// `--yes`.
     Yes,
     Terminal,
-    /// A script: rows are replaced in place if necessary, no cluster is formed, and no history is taken over.
+    /// A script, which agrees to nothing.
     Defaults,
 }
 
@@ -32,19 +31,16 @@ pub(super) fn new_cluster(plan: &str, answers: Answers) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Asks before current rows are deleted without a rollback.
-pub(super) fn deletion(plan: &RestoreReport, answers: Answers) -> Result<(), Error> {
-    let deleted = Vec::from_iter(plan.groups.iter().filter(|group| group.deletes_rows_first()));
-    if answers != Answers::Terminal || deleted.is_empty() {
-        return Ok(());
-    }
-    match ask_to_delete(&deleted) {
-        Ok(true) => Ok(()),
-        _ => Err(Error::Refused(NOT_DELETED.into())),
-    }
+/// Fails if current rows are deleted without a rollback, unless that is accepted.
+pub(super) fn deletion(plan: &RestoreReport, accepted: Accepted, answers: Answers) -> Result<(), Error> {
+    let deleted = Vec::from_iter(plan.groups.iter().filter(|group| group.deletes_rows_first()).map(deleted_rows));
+    let Err(refusal) = accepted.check(&deleted) else { return Ok(()) };
+    let checked = if answers == Answers::Terminal { accept::ask(refusal).map(drop) } else { Err(refusal.into()) };
+    let instead = "otherwise add memory, or restore fewer feature groups at a time with --group";
+    checked.map_err(|error| Error::Refused(format!("{error:#}; {instead}")))
 }
 
-/// Whether the archiver is to take over the history tables.
+/// Whether the user agrees in a terminal that the archiver takes over the history tables.
 pub(super) fn takeover(plan: &RestoreReport, manifest: &Manifest, answers: Answers) -> Result<bool, Error> {
     let ask = |steps| {
         print_text(&format!("The archiver can:\n{steps}"))?;
@@ -54,7 +50,7 @@ pub(super) fn takeover(plan: &RestoreReport, manifest: &Manifest, answers: Answe
         (Answers::Terminal, Some(steps)) => {
             ask(steps).map_err(|error| Error::Refused(format!("nothing was restored: {error:#}")))
         }
-        _ => Ok(answers == Answers::Yes),
+        _ => Ok(false),
     }
 }
 
@@ -66,11 +62,13 @@ pub(super) fn describe_takeover(plan: &RestoreReport, manifest: &Manifest) -> Op
     Some(takeover::describe(&groups, &saved.takeover.cluster.to_string(), &gap))
 }
 
-fn ask_to_delete(groups: &[&GroupOutcome]) -> anyhow::Result<bool> {
-    for group in groups {
-        let rows = count(group.replaced.map_or(0, |(rows, _)| rows), "current row");
-        print_line(&format!("{}: deletes {rows} before it restores any.", group.name))?;
+fn deleted_rows(group: &GroupOutcome) -> Consequence {
+    let rows = group.replaced.filter(|(_, is_exact)| *is_exact).map(|(rows, _)| rows);
+    let deleted = rows.map_or("its current rows".to_owned(), |rows| count(rows, "current row"));
+    Consequence {
+        kind: ConsequenceKind::DeleteRows,
+        subject: format!("group {}", group.name),
+        count: rows,
+        message: format!("deletes {deleted} first, so reads fail until the restore ends and no rollback can undo it"),
     }
-    print_line("Reads are unavailable until the restore finishes, and `stoa rollback` cannot undo it.")?;
-    Ok(read_answer("Type \"delete\" to continue:")? == "delete")
 }

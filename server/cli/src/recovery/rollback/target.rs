@@ -2,6 +2,7 @@
 
 use anyhow::{Context, bail, ensure};
 use stoa_load::details;
+use stoa_protocol::consequence::{Consequence, ConsequenceKind};
 use stoa_protocol::generation::{Cause, Generations, Switch};
 use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
 use stoa_protocol::text::timestamp;
@@ -13,6 +14,8 @@ const EXPECTED: &str =
     "expected `previous`, a time such as 2027-03-01T02:00:00Z or \"2027-03-01 02:00\", or \"2h ago\"";
 /// Loads of the same input within this time are attempts at one load. It is shorter than the interval of a nightly job.
 const RETRY_WITHIN_US: i64 = 12 * 3_600_000_000;
+/// Writes this long after a switch count as a separate change, as in `python/package/stoa/offline/_repair/rollback.py`.
+const LATER_US: i64 = 3_600_000_000;
 
 /// The value of `--to`, in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,6 +80,18 @@ pub fn last_load<'a>(generations: &Generations, loads: &'a [Load]) -> anyhow::Re
         format!("the last load, of {input}, did not change the served rows{}", hint.unwrap_or_default())
     })?;
     Ok(Some(*first))
+}
+
+/// The consequence of returning to the previous generation, if the current one was written long after the last switch.
+pub fn later_writes(generations: &Generations, written_us: Option<i64>) -> Option<Consequence> {
+    let last = generations.switches.last()?;
+    let written_us = written_us.filter(|us| *us > last.at_us + LATER_US)?;
+    Some(Consequence {
+        kind: ConsequenceKind::UndoWrites,
+        subject: format!("group {}", generations.name),
+        count: None,
+        message: format!("also undoes the writes until {}, long after the {}", time(written_us), noun(last)),
+    })
 }
 
 /// The switches without each rollback that was undone, and without the switch that undid it.

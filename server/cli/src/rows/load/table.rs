@@ -32,7 +32,7 @@ pub struct TableArgs {
     #[arg(long, value_name = "VERSION")]
     pub table_version: Option<u64>,
     /// Apply only the inserts, updates and deletes since the table was last loaded. The first run loads all rows.
-    #[arg(long, conflicts_with = "replace")]
+    #[arg(long, group = "removes_rows")]
     pub changes: bool,
     /// With --convert: use the recorded version, for the load of an offline-only feature group.
     #[arg(long, hide = true, requires = "convert")]

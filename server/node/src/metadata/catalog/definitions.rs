@@ -10,18 +10,22 @@ use stoa_protocol::access::{ApiKey, KeysRequest};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::change::{ChangeRequest, DEFINITIONS_ANSWER_BYTES_MAX, DefinitionsAnswer, DefinitionsRequest};
 use stoa_protocol::cost::Cost;
+use stoa_protocol::drops::DropRequest;
 use stoa_protocol::extension::{Extended, ExtensionMap};
+use stoa_protocol::hazard::{Acceptance, HAZARDS, Hazards};
 use stoa_protocol::limits::NAME_BYTES_MAX;
 use stoa_protocol::memory_quota::MemoryQuota;
 use stoa_protocol::message::ApplyRequest;
 use stoa_protocol::review::{Review, ReviewRequest, ReviewedChange};
 use stoa_protocol::search::{LineageAnswer, LineageRequest, SearchAnswer, SearchRequest};
+use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureType, Wire};
 use stoa_raft::COMMAND_BYTES_MAX;
 use stoa_raft::metadata::command::Definitions;
 use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::CatalogRequests;
+use super::acceptance::hazards_of;
 use crate::access::admission::Tenant;
 use crate::access::audit::describe_changes;
 use crate::context::lock;
@@ -100,12 +104,13 @@ impl CatalogRequests {
         self.tenant(&who).compute_as(Cost::Catalog, timeout, move |_| next.apply(&command)).await?
     }
 
-    /// Returns what a change or drop would do to access, without applying it.
+    /// Returns what a change or drop would do, without applying it.
     pub(crate) async fn review(
         &self,
         (who, request): (Principal, ReviewRequest),
+        client_version: Option<u32>,
         timeout: Duration,
-    ) -> Result<Review, ErrorBody> {
+    ) -> Result<Tagged<Review>, ErrorBody> {
         self.metadata.catch_up_as_leader().await?;
         let state = self.ctx.state();
         let mut missing_grant = None;
@@ -127,10 +132,15 @@ impl CatalogRequests {
         self.tenant(&who)
             .compute_as(Cost::Catalog, timeout, move |_| {
                 let mut after = ClusterMetadata::clone(&before);
-                after.apply(&before.attribute(command, &who))?;
+                let command = before.attribute(command, &who);
+                after.apply(&command)?;
                 let mut review = before.catalog.review(&after.catalog, (&definitions, &deleted), &subjects, &who);
                 review.warnings.extend(missing_grant);
-                Ok(review)
+                let hazards =
+                    client_version.map(|_| Hazards { all: Vec::from_iter(hazards_of(&before.catalog, &command)) });
+                let mut response = Tagged::from(review);
+                response.fields.set(HAZARDS, hazards.as_ref());
+                Ok(response)
             })
             .await?
     }
@@ -139,6 +149,7 @@ impl CatalogRequests {
     pub(crate) async fn change(
         &self,
         (who, request): (Principal, Extended<ChangeRequest>),
+        acceptance: Acceptance,
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         let state = self.ctx.state();
@@ -147,8 +158,53 @@ impl CatalogRequests {
         let deleted = state.catalog.all_deleted(&request.base.definitions, &request.base.gone);
         let changes = describe_changes(&state.catalog, &request.base.definitions, &request.extensions, &deleted);
         let command = MetadataCommand::Change(request.base).with(request.extensions);
-        let Some(changes) = changes else { return self.metadata.change_catalog(command, attempt).await };
-        self.metadata.change_audited(&who, "change", changes, command, attempt).await
+        self.commit(&who, command, changes, acceptance, attempt).await
+    }
+
+    /// Like [`Self::change`], for a request that only adds or updates definitions.
+    pub(crate) async fn define(
+        &self,
+        (who, request): (Principal, ApplyRequest),
+        acceptance: Acceptance,
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.ctx.state();
+        state.catalog.may_change(&who, &request.definitions, &[])?;
+        self.check_removed_mirrors(&request.definitions, attempt.timeout).await?;
+        check_json_defaults(&request.definitions)?;
+        let changes = describe_changes(&state.catalog, &request.definitions, &ExtensionMap::new(), &[]);
+        let command = MetadataCommand::Define(Definitions { definitions: request.definitions });
+        self.commit(&who, command, changes, acceptance, attempt).await
+    }
+
+    /// Like [`Self::change`], for a drop.
+    pub(crate) async fn drop_one(
+        &self,
+        (who, request): (Principal, DropRequest),
+        acceptance: Acceptance,
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        let state = self.ctx.state();
+        state.catalog.may_drop(&who, &request)?;
+        let deleted = state.catalog.all_deleted(&[], &state.catalog.ids_of(&request));
+        let changes = describe_changes(&state.catalog, [], &ExtensionMap::new(), &deleted);
+        self.commit(&who, MetadataCommand::Drop(request), changes, acceptance, attempt).await
+    }
+
+    /// `changes` is the record for the audit log, unless nothing changes.
+    async fn commit(
+        &self,
+        who: &Principal,
+        command: MetadataCommand,
+        changes: Option<serde_json::Value>,
+        acceptance: Acceptance,
+        attempt: Attempt,
+    ) -> Result<Vec<u8>, ErrorBody> {
+        self.check_accepted(&command, acceptance).await?;
+        match changes {
+            Some(changes) => self.metadata.change_audited(who, "change", changes, command, attempt).await,
+            None => self.metadata.change_catalog(self.ctx.state().attribute(command, who), attempt).await,
+        }
     }
 
     /// Lists, adds or revokes the API keys of a project. The caller must be allowed to change the project.
@@ -219,11 +275,7 @@ impl CatalogRequests {
     }
 
     /// Refuses to remove a project's mirror while its primary cluster is silent, because it may be the last copy.
-    pub(crate) async fn check_removed_mirrors(
-        &self,
-        wanted: &[Definition],
-        timeout: Duration,
-    ) -> Result<(), ErrorBody> {
+    async fn check_removed_mirrors(&self, wanted: &[Definition], timeout: Duration) -> Result<(), ErrorBody> {
         let state = self.ctx.state();
         let catalog = &state.catalog;
         for definition in wanted.iter().filter(|_| catalog.federation().is_some_and(|of| of.is_home())) {
@@ -251,19 +303,6 @@ impl CatalogRequests {
             }
         }
         Ok(())
-    }
-
-    /// Adds or updates definitions in the catalog.
-    pub(crate) async fn define(
-        &self,
-        who: &Principal,
-        request: ApplyRequest,
-        attempt: Attempt,
-    ) -> Result<Vec<u8>, ErrorBody> {
-        check_json_defaults(&request.definitions)?;
-        let command = MetadataCommand::Define(Definitions { definitions: request.definitions });
-        let command = self.ctx.state().attribute(command, who);
-        self.metadata.change_catalog(command, attempt).await
     }
 }
 

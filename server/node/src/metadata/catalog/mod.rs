@@ -3,6 +3,7 @@
 //! This service owns only the search index, and proposes all changes through [`Metadata`]. Its loop deletes the online
 //! rows of feature groups that have become offline-only. It reads no rows. Start at `definitions.rs`.
 
+pub(crate) mod acceptance;
 mod default_quota;
 pub(crate) mod definitions;
 mod histories;

@@ -1,10 +1,10 @@
-//! Counts a feature group's rows in one partition: all stored rows, or those that a shorter TTL would expire. Plans use
-//! this to show what a change would remove.
+//! Counts a feature group's rows in one partition: all stored rows, those that a shorter TTL would expire, or those
+//! with values of some features. Clients measure the consequences of changes with it.
 
 use std::time::Duration;
 
 use stoa_catalog::Principal;
-use stoa_protocol::row_count::{CountPage, CountRequest};
+use stoa_protocol::row_count::{CountPage, CountRequest, FeaturePositions};
 use stoa_protocol::{ErrorBody, ErrorCode, OnExpired};
 
 use crate::access::known_group;
@@ -17,12 +17,19 @@ impl Reads {
     pub(crate) async fn count_rows(
         &self,
         (who, request): (Principal, CountRequest),
+        FeaturePositions { all: features }: FeaturePositions,
         timeout: Duration,
     ) -> Result<CountPage, ErrorBody> {
         let state = self.ctx.state();
         let group = known_group(&state, request.group)?;
         state.catalog.may_define(&who, &group.project).or_else(|_| state.catalog.may_write(&who, group.id))?;
         state.catalog.check_primary(&group.project)?;
+        if features.len() > group.features.len() {
+            return Err(ErrorBody::new(
+                ErrorCode::BadRequest,
+                "the request lists more features than the feature group has",
+            ));
+        }
         let hosted = self.table.hosted_leader(request.partition)?;
         // Only the first page waits for a read index.
         if request.first_hash == 0 {
@@ -38,6 +45,14 @@ impl Reads {
         let now_us = self.clock.cluster_time_us();
         let serves_last = group.ttl.is_some_and(|ttl| ttl.on_expired == OnExpired::ServeLast);
         let oldest_us = if serves_last { i64::MIN } else { group.expired_before(now_us) };
-        Ok(reader.count_rows(group.id, oldest_us..=now_us.saturating_sub(ttl_us), request.first_hash, PAGE_ROWS))
+        // A row's values take longer to load than its event time, and the more so the wider it is.
+        let rows_max = if features.is_empty() { PAGE_ROWS } else { PAGE_ROWS / (4 + group.features.len() / 8) };
+        Ok(reader.count_rows(
+            group.id,
+            oldest_us..=now_us.saturating_sub(ttl_us),
+            &features,
+            request.first_hash,
+            rows_max,
+        ))
     }
 }

@@ -9,10 +9,10 @@ use axum::Json;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
-use stoa_client::{AdminError, Droppable};
+use stoa_client::{Accepted, AdminError, Assessment, ConsequenceKind, Droppable};
 use stoa_definitions::{
-    Change, Changes, Delete, Dependents, ParsedSize, REVIEW_DEADLINE, in_order, memory_warnings, parse_admitted,
-    review_changes, review_drop, write_extended,
+    Change, Changes, Delete, ParsedSize, REVIEW_DEADLINE, in_order, memory_warnings, parse_admitted, review_changes,
+    write_extended,
 };
 use stoa_protocol::ErrorCode;
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
@@ -123,8 +123,22 @@ fn etag_of(documents: impl IntoIterator<Item: AsRef<str>>) -> String {
 pub struct DeleteQuery {
     /// In the projects that the body defines, delete the feature groups, grants, views and sources that it omits.
     delete: Option<bool>,
-    /// Like `delete`, even if a project with several feature groups would lose all of them.
+    /// Like `delete`, even if a project with several feature groups would lose all of them. It accepts `delete-rows`.
     delete_all: Option<bool>,
+    /// The kinds of consequences to accept, separated by commas, such as `delete-rows`. Any other fails an apply with 409.
+    accept: Option<String>,
+}
+
+impl DeleteQuery {
+    fn accepted(&self) -> Result<Accepted, Problem> {
+        accepted(self.accept.as_deref(), self.delete_all)
+    }
+}
+
+/// The kinds in `accept`, and `delete-rows` if an option that implies it is set.
+fn accepted(accept: Option<&str>, deletes_rows: Option<bool>) -> Result<Accepted, Problem> {
+    let named: Accepted = accept.unwrap_or_default().parse().map_err(Problem::invalid)?;
+    Ok(if deletes_rows == Some(true) { named.and(ConsequenceKind::DeleteRows) } else { named })
 }
 
 #[derive(Serialize, ToSchema)]
@@ -134,15 +148,15 @@ pub struct Plan {
     unchanged: usize,
     /// The line-by-line diff, as printed by `stoa plan`.
     text: String,
-    /// The views of other projects that lose a grant, the grants and `personal` marks that have no effect, the
-    /// recent readers and training sets of what is deleted, and the memory quotas that wider rows would exceed.
+    /// The views of other projects that lose a grant, the grants and `personal` marks that have no effect, and
+    /// the memory quotas that wider rows would exceed.
     warnings: Vec<String>,
 }
 
 impl Plan {
     /// Call it before the changes are applied.
-    async fn of(caller: &ApiCaller, changes: &Changes, render: Work) -> Result<Self, Problem> {
-        let mut warnings = review_changes(&caller.client, changes, review_deadline(caller)?).await;
+    async fn of(caller: &ApiCaller, changes: &Changes, assessment: Assessment, render: Work) -> Result<Self, Problem> {
+        let mut warnings = assessment.review.warnings;
         let extensions = changes.request_extended().extensions;
         let of_memory = Box::pin(memory_warnings(&caller.client, changes, &extensions));
         warnings.extend(tokio::time::timeout(review_deadline(caller)?, of_memory).await.unwrap_or_default());
@@ -165,11 +179,12 @@ pub(super) async fn plan(
     UrlQuery(query): UrlQuery<DeleteQuery>,
     payload: RequestBody,
 ) -> Result<Response, Problem> {
-    let (changes, render) = changes(&caller, query, payload).await?;
+    let (mut changes, render) = changes(&caller, query, payload).await?;
     if !changes.is_empty() {
         caller.client.plan_extended(&changes.request_extended()).await?;
     }
-    let plan = Plan::of(&caller, &changes, render).await?;
+    let assessment = review_changes(&caller.client, &mut changes, review_deadline(&caller)?).await;
+    let plan = Plan::of(&caller, &changes, assessment, render).await?;
     Ok(([(header::ETAG, etag_of(changes.before()))], Json(plan)).into_response())
 }
 
@@ -189,8 +204,8 @@ pub(super) async fn apply(
     headers: HeaderMap,
     payload: RequestBody,
 ) -> Result<(Unconfirmed, Json<Plan>), Problem> {
-    let (changes, render) = changes(&caller, query, payload).await?;
-    let plan = Plan::of(&caller, &changes, render).await?;
+    let client = caller.client.accepting(query.accepted()?);
+    let (mut changes, render) = changes(&caller, query, payload).await?;
     if headers.get(header::IF_MATCH).is_some_and(|seen| !matches_etag(seen, &etag_of(changes.before()))) {
         let problem = Problem::new(
             ErrorCode::Conflict,
@@ -198,13 +213,14 @@ pub(super) async fn apply(
         );
         return Err(problem.with_status(StatusCode::PRECONDITION_FAILED));
     }
+    let assessment = review_changes(&client, &mut changes, review_deadline(&caller)?).await;
+    assessment.check()?;
+    let plan = Plan::of(&caller, &changes, assessment, render).await?;
     // Nothing may refuse the request once the change is committed.
     caller.context.set_expansion(Expansion::None);
     if !changes.is_empty() {
-        let done = caller
-            .client
-            .change_extended(&changes.request_extended(), caller.context.time_left(DEADLINE_DEFAULT)?)
-            .await?;
+        let done =
+            client.change_extended(&changes.request_extended(), caller.context.time_left(DEADLINE_DEFAULT)?).await?;
         caller.node().catch_up(done.version).await;
     }
     Ok((confirm(&caller).await, Json(plan)))
@@ -243,14 +259,16 @@ async fn changes(caller: &ApiCaller, query: DeleteQuery, payload: RequestBody) -
 #[derive(Default, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct DropQuery {
-    /// Fail with 409 if it has recent online readers or named training sets, or if a node does not respond. A node knows
-    /// only the readers since its start.
+    /// Accept `delete-rows`. The drop then fails with 409 if there are recent online readers or named training sets, or if
+    /// a node does not respond. A node knows only the readers since its start.
     if_unused: Option<bool>,
+    /// The kinds of consequences to accept, separated by commas, such as `delete-rows`. Any other fails the drop with 409.
+    accept: Option<String>,
 }
 
 /// Drop a view
 #[utoipa::path(delete, path = "/v1/views/{project}/{name}", tag = "changes", params(NamePath, DropQuery), responses((status = 204, description = "Dropped",
-        headers(("Stoa-Warning" = String, description = "Its recent readers and deleted training sets, as percent-encoded UTF-8"),
+        headers(("Stoa-Warning" = String, description = "The accepted consequences, as percent-encoded UTF-8"),
             ("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
             ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
 pub(super) async fn drop_view(
@@ -267,7 +285,7 @@ pub(super) async fn drop_view(
 /// Fails while a view reads the feature group, a source writes it, or a project has a grant on it.
 #[utoipa::path(delete, path = "/v1/groups/{project}/{name}", tag = "changes", params(NamePath, DropQuery), responses((status = 204, description = "Dropped",
         headers(("Stoa-Affected-Views" = String, description = "Views without a grant that were dropped with it"),
-            ("Stoa-Warning" = String, description = "Its recent readers, as percent-encoded UTF-8"),
+            ("Stoa-Warning" = String, description = "The accepted consequences, as percent-encoded UTF-8"),
             ("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
             ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
 pub(super) async fn drop_group(
@@ -280,15 +298,17 @@ pub(super) async fn drop_group(
 }
 
 /// Drop a source and its checkpoints
-#[utoipa::path(delete, path = "/v1/sources/{project}/{source}", tag = "changes", params(SourcePath), responses((status = 204, description = "Dropped",
-        headers(("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
+#[utoipa::path(delete, path = "/v1/sources/{project}/{source}", tag = "changes", params(SourcePath, DropQuery), responses((status = 204, description = "Dropped",
+        headers(("Stoa-Warning" = String, description = "The accepted consequences, as percent-encoded UTF-8"),
+            ("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
             ("Stoa-Unconfirmed-Clusters" = String, description = "Member clusters that have not confirmed the change")))))]
 pub(super) async fn drop_source(
     caller: ApiCaller,
     headers: HeaderMap,
     UrlPath(path): UrlPath<SourcePath>,
+    UrlQuery(query): UrlQuery<DropQuery>,
 ) -> Result<(Unconfirmed, StatusCode), Problem> {
-    drop(&caller, &headers, Droppable::Source(path.full()), DropQuery::default()).await
+    drop(&caller, &headers, Droppable::Source(path.full()), query).await
 }
 
 /// Revoke a project's grant on a feature group
@@ -319,14 +339,13 @@ async fn drop(
             "If-Match is not supported for a drop; use /v1/definitions/apply?delete=true instead",
         ));
     }
-    let views = review_drop(&caller.client, &what, review_deadline(caller)?).await.views;
-    let dependents = Dependents::of_drop(&caller.client, &what, review_deadline(caller)?).await;
-    let mut warnings = dependents.warnings().to_vec();
-    if query.if_unused == Some(true) {
-        dependents.objection().map_or(Ok(()), |why| Err(Problem::new(ErrorCode::Conflict, why)))?;
-        warnings.extend(dependents.restart_warning());
-    }
-    let done = caller.client.drop(&what, caller.context.time_left(DEADLINE_DEFAULT)?).await?;
+    let client = caller.client.accepting(accepted(query.accept.as_deref(), query.if_unused)?);
+    let assessment = client.assess_drop(&what, review_deadline(caller)?).await?;
+    assessment.check()?;
+    let mut warnings = Vec::from_iter(assessment.consequences().map(ToString::to_string));
+    warnings.extend(assessment.restart_warning().filter(|_| query.if_unused == Some(true)));
+    let views = assessment.review.views;
+    let done = client.drop(&what, caller.context.time_left(DEADLINE_DEFAULT)?).await?;
     caller.node().catch_up(done.version).await;
     let mut response = confirm(caller).await;
     response.0.extend((!views.is_empty()).then(|| ("stoa-affected-views", views.join(", "))));
