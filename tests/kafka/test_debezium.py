@@ -15,6 +15,8 @@ from kafka_services.postgres import postgres
 from kafka_services.tools import full
 
 pytestmark = full
+KEEP_NULLS = {"value.converter": JSON, "value.converter.replace.null.with.default": "false"}
+WITHOUT_SCHEMAS = {"value.converter": JSON, "value.converter.schemas.enable": "false"}
 _markers = itertools.count(-7_000_001, -1)
 
 
@@ -87,12 +89,9 @@ def test_feature_groups_equal_the_table_after_every_kind_of_snapshot_and_a_crash
     timed.define(format="debezium", group={"event_time": "at"})
     pipeline.start(sources=[pipeline.source, timed.source])
     products = itertools.count(2)
-    properties = {
-        "signal.data.collection": "public.signals",
-        "skipped.operations": "none",
-        "value.converter": "org.apache.kafka.connect.json.JsonConverter",
-        "value.converter.schemas.enable": "false",
-    }
+    properties = (
+        KEEP_NULLS | WITHOUT_SCHEMAS | {"signal.data.collection": "public.signals", "skipped.operations": "none"}
+    )
 
     def check_topic():
         catch_up(database, pipeline, timed)
@@ -276,16 +275,22 @@ def test_an_update_does_not_erase_large_arrays(pipeline, database, debezium):
     days.topic = pipeline.topic
     days.define(format="debezium", features={"price": "Int32", "days": "Array<Date>"})
     pipeline.start(sources=[pipeline.source, plain.source, days.source])
-    without_schemas = {"value.converter": JSON, "value.converter.schemas.enable": "false"}
-    with debezium.running({pipeline.topic: {}, plain.topic: without_schemas}):
+    with debezium.running({pipeline.topic: {}, plain.topic: KEEP_NULLS | WITHOUT_SCHEMAS}):
         debezium.wait_for_streaming(2)
-        database.run("update prices set price = 6")
+        database.run("""
+            update prices set price = 6;
+            alter table prices add shelf int not null default 1;
+            create unique index shelved on prices (product_id, shelf);
+            alter table prices replica identity using index shelved;
+            update prices set shelf = 2;
+            update prices set shelf = 3
+        """)
         catch_up(database, pipeline, plain, days)
         assert days.rows()[1] == {"price": 6, "days": LARGE["days"]}
         for each in (pipeline, plain):
             assert each.rows()[1] == {"price": 5} | LARGE
-            [reason] = each.reasons().values()
-            assert "REPLICA IDENTITY to FULL, do not flatten the events, and update the row again" in reason
+            remedy = "REPLICA IDENTITY to FULL, do not flatten the events, and update the row again"
+            assert [remedy in reason for reason in each.reasons().values()] == [True] * 3
         database.run("alter table prices replica identity full; update prices set price = price")
         catch_up(database, pipeline, plain)
     assert pipeline.rows()[1] == plain.rows()[1] == {"price": 6} | LARGE
@@ -293,24 +298,29 @@ def test_an_update_does_not_erase_large_arrays(pipeline, database, debezium):
 
 def test_a_null_is_not_stored_as_a_default_nor_hexadecimal_read_as_base64(pipeline, database, debezium):
     database.run("create table prices (product_id bigint primary key, discount int default 10, photo bytea, price int)")
-    pipeline.create(format="debezium", features={"price": "Int32", "discount": "Int32", "photo": "Binary"})
-    pipeline.start()
-    with debezium.running({pipeline.topic: {"binary.handling.mode": "hex"}}):
-        debezium.wait_for_streaming()
+    plain = Pipeline(pipeline.store, pipeline.broker, pipeline.dir)
+    for each in (pipeline, plain):
+        each.create(format="debezium", features={"price": "Int32", "discount": "Int32", "photo": "Binary"})
+    pipeline.start(sources=[pipeline.source, plain.source])
+    with debezium.running({pipeline.topic: {"binary.handling.mode": "hex"}, plain.topic: WITHOUT_SCHEMAS}):
+        debezium.wait_for_streaming(2)
         database.run("insert into prices values (1, null, null, 5), (2, 20, '\\xdeadbeef', 5), (3, 20, null, 5)")
         pipeline.wait("the last row", lambda: 3 in pipeline.rows())
         pipeline.drain()
+        plain.wait("the dead letters", lambda: plain.status()["dead_letters"] == 3)
         debezium.stop()
+    assert plain.rows() == {}
+    assert all("value.converter.replace.null.with.default to false" in reason for reason in plain.reasons().values())
     assert pipeline.rows() == {3: {"price": 5, "discount": 20}}
     default, hexadecimal = pipeline.reasons().values()
     assert "value.converter.replace.null.with.default to false" in default
     assert "binary.handling.mode to bytes" in hexadecimal
-    remedy = {"value.converter": JSON, "value.converter.replace.null.with.default": "false", "snapshot.mode": "always"}
-    with debezium.running({pipeline.topic: remedy | {"binary.handling.mode": "bytes"}}):
-        debezium.wait_for_streaming()
-        catch_up(database, pipeline)
-    rows = pipeline.rows()
-    assert [rows[1], rows[2]] == [{"price": 5}, {"price": 5, "discount": 20, "photo": bytes.fromhex("deadbeef")}]
+    remedy = KEEP_NULLS | {"snapshot.mode": "always", "binary.handling.mode": "bytes"}
+    with debezium.running({pipeline.topic: remedy, plain.topic: remedy | WITHOUT_SCHEMAS}):
+        debezium.wait_for_streaming(2)
+        catch_up(database, pipeline, plain)
+    for rows in (pipeline.rows(), plain.rows()):
+        assert [rows[1], rows[2]] == [{"price": 5}, {"price": 5, "discount": 20, "photo": bytes.fromhex("deadbeef")}]
 
 
 def test_infinite_and_extreme_dates_in_every_encoding(pipeline, database, debezium):
@@ -333,11 +343,7 @@ def test_infinite_and_extreme_dates_in_every_encoding(pipeline, database, debezi
     for mode, schemas in itertools.product(["adaptive", "connect", "isostring", "nanoseconds"], ["true", "false"]):
         pipelines.append(each := Pipeline(pipeline.store, pipeline.broker, pipeline.dir))
         each.create(format="debezium", features={f"c{n}": kind for n, kind in enumerate(types.values())})
-        connectors[each.topic] = {
-            "time.precision.mode": mode,
-            "value.converter": "org.apache.kafka.connect.json.JsonConverter",
-            "value.converter.schemas.enable": schemas,
-        }
+        connectors[each.topic] = KEEP_NULLS | {"time.precision.mode": mode, "value.converter.schemas.enable": schemas}
     pipeline.start(sources=[each.source for each in pipelines])
     insert()
     with debezium.running(connectors):

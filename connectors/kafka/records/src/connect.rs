@@ -88,11 +88,15 @@ fn apply_schema(tape: &mut Tape, schema: NodeId, value: NodeId, steps: &mut usiz
     let scale = || tape.text_field(tape.field(schema, "parameters")?, "scale")?.parse().ok();
     let logical = tape.text_field(schema, "name").and_then(|name| Logical::named(name, scale()));
     let is_collection = || logical.is_none() && matches!(tape.text_field(schema, "type"), Some("array" | "struct"));
-    match tape.datum(value) {
-        Datum::Null if is_collection() => tape.declare(value, Declared::NullCollection),
-        _ if is_default(tape, schema, value) => tape.declare(value, Declared::Default),
-        _ => {}
-    }
+    let is_nullable = tape.field(schema, "optional").is_some_and(|optional| tape.datum(optional) == Datum::Bool(true));
+    let declared = match (is_nullable, is_default(tape, schema, value)) {
+        _ if tape.datum(value) == Datum::Null && is_collection() => Declared::NullCollection,
+        (true, true) => Declared::Default,
+        (true, false) => Declared::Nullable,
+        (false, true) => Declared::RequiredDefault,
+        (false, false) => Declared::Nothing,
+    };
+    tape.declare(value, declared);
     let inner: Vec<(NodeId, NodeId)> = match (tape.text_field(schema, "type"), tape.datum(value)) {
         (Some("struct"), Datum::Object) => {
             // Sorted, because a linear search would be quadratic in a wide table.
@@ -121,15 +125,14 @@ fn apply_schema(tape: &mut Tape, schema: NodeId, value: NodeId, steps: &mut usiz
     }
 }
 
-/// Whether a value is the default of a nullable field. The converter spells both in the same way.
+/// Whether a value is the default of its field. The converter spells both in the same way.
 fn is_default(tape: &Tape, schema: NodeId, value: NodeId) -> bool {
     let Some(default) = tape.field(schema, "default") else { return false };
-    let is_equal = match (tape.datum(default), tape.datum(value)) {
+    match (tape.datum(default), tape.datum(value)) {
         (Datum::Text(one), Datum::Text(other)) | (Datum::Number(one), Datum::Number(other)) => {
             tape.text(one) == tape.text(other)
         }
         (Datum::Null, _) => false,
         (one, other) => one == other,
-    };
-    is_equal && tape.field(schema, "optional").is_some_and(|optional| tape.datum(optional) == Datum::Bool(true))
+    }
 }

@@ -79,6 +79,10 @@ pub enum Declared {
     Nothing,
     /// The field is nullable, and its value is its default.
     Default,
+    /// The field is not nullable, and its value is its default. Only for Kafka Connect's schemas.
+    RequiredDefault,
+    /// The field is nullable, and its value is not its default. Only for Kafka Connect's schemas.
+    Nullable,
     /// The field is an array or a struct, and has no value. In Protobuf, that is an empty repeated field.
     NullCollection,
     /// A Protobuf field that can be unset.

@@ -58,6 +58,28 @@ fn a_null_array_is_written_by_inserts_and_whole_updates_and_harmless_if_unused()
 }
 
 #[test]
+fn a_previous_row_with_only_an_index_does_not_show_that_an_array_is_null() {
+    for name in ["standard/index_update", "plain/index_update", "kept/index_update"] {
+        assert_unusable(&recorded(reader("weights:Array<Float32>"), name), NULL_ARRAY);
+        assert_eq!(recorded(reader("stock:Int32"), name), "2 stock=2");
+    }
+    assert_eq!(recorded(reader("weights:Array<Float32>"), "kept/full_restock"), "3 weights=null");
+    let update = |before: &str, after: &str| {
+        let [before, after] = [before, after].map(|columns| format!(r#"{{"product_id":1,{columns}}}"#));
+        reader("a:Array<Float32>").keyed(r#"{"product_id":1}"#, crate::debezium::event("u", &before, &after))
+    };
+    assert_unusable(&update(r#""a":null,"b":1,"c":null"#, r#""a":null,"b":2,"c":3"#), NULL_ARRAY);
+    for (before, after) in [
+        (r#""a":[1],"b":1,"c":null"#, r#""a":null,"b":2,"c":3"#),
+        (r#""a":null,"b":1,"c":null"#, r#""a":null,"b":1,"c":3"#),
+        (r#""a":null,"b":0,"c":null"#, r#""a":null,"b":1,"c":3"#),
+        (r#""a":null,"b":1,"c":null"#, r#""a":null,"b":null,"c":3"#),
+    ] {
+        assert_has(&update(before, after), "1 a=null", "");
+    }
+}
+
+#[test]
 fn a_flattened_row_must_show_that_it_is_no_postgresql_update() {
     let read = |more: &str| reader("a:Array<Float32>").value(format!(r#"{{"product_id":1,"a":null{more}}}"#));
     for more in ["", r#","__op":"u""#, r#","__source_connector":"postgresql""#] {
@@ -85,6 +107,12 @@ fn a_default_is_unusable_if_the_converter_sends_it_for_null() {
     assert_eq!(recorded(reader("discount:Int32 tier:String"), "standard/update"), "1 discount=20 tier=gold");
     assert_eq!(recorded(reader("discount:Int32 tier:String"), "kept/nulls"), "3 discount=null tier=null");
     assert_eq!(recorded(reader("discount:Int32 tier:String"), "kept/defaults"), "4 discount=10 tier=basic");
+}
+
+#[test]
+fn a_change_without_a_schema_is_unusable_if_the_converter_replaces_nulls() {
+    assert_unusable(&recorded(reader("discount:Int32 tier:String"), "bare/nulls"), REPLACED_NULL);
+    assert_eq!(recorded(reader("discount:Int32 tier:String"), "plain/nulls"), "3 discount=null tier=null");
 }
 
 #[test]
