@@ -157,12 +157,13 @@ def test_a_source_of_aggregates_continues_after_retention_without_records_from_b
     send(1, 1)
     pipeline.drain()
     pipeline.workers[0].stop()
-    send(0, 2, 3)
-    send(1, 1)
+    # Producers choose the timestamps, so these do not show which records are unread.
+    send(0, 2, 3, timestamp=2_000)
+    send(1, 1, timestamp=2_000)
     pipeline.broker.delete_records(pipeline.topic, before=2)
     pipeline.start()
-    [to] = re.findall("rewind the source to `(.*?)`", pipeline.reach("stopped", "retention")["problem"])
-    pipeline.control("rewind", "--to", to)
+    [remedy] = re.findall("`stoa source (.*?)`", pipeline.reach("stopped", "retention")["problem"])
+    pipeline.control(remedy)
     pipeline.drain()
     assert {product: row["events"] for product, row in pipeline.rows().items()} == {0: 1, 1: 2, 3: 1}
 

@@ -174,11 +174,7 @@ pub fn offsets_of(list: &TopicPartitionList) -> Offsets {
 pub fn resume_offset(topic: &str, checkpoint: &Checkpoint, retained: &Range<i64>) -> Result<i64, MustStop> {
     let Checkpoint { partition, next_offset: next, .. } = *checkpoint;
     if next < retained.start {
-        return Err(MustStop(format!(
-            "offsets {next} to {} of topic {topic}, partition {partition}, were deleted by retention or an administrator \
-             before they were read. To continue without them, rewind the source to `earliest`",
-            retained.start - 1
-        )));
+        return Err(deleted_unread(topic, checkpoint, retained, "rewind the source to `earliest`"));
     }
     if next > retained.end {
         return Err(recreated(
@@ -187,6 +183,15 @@ pub fn resume_offset(topic: &str, checkpoint: &Checkpoint, retained: &Range<i64>
         ));
     }
     Ok(checkpoint.last_record.map(|(offset, _)| offset).filter(|offset| retained.contains(offset)).unwrap_or(next))
+}
+
+/// `remedy` continues the source after the deleted records.
+pub fn deleted_unread(topic: &str, checkpoint: &Checkpoint, retained: &Range<i64>, remedy: &str) -> MustStop {
+    let (Checkpoint { partition, next_offset: first, .. }, last) = (checkpoint, retained.start - 1);
+    MustStop(format!(
+        "offsets {first} to {last} of topic {topic}, partition {partition}, were deleted by retention or an \
+         administrator before they were read. To continue without the deleted records, {remedy}"
+    ))
 }
 
 /// Checks a record from before the checkpoint, which can only be the last one that was read.

@@ -41,6 +41,10 @@ impl Pending {
         }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.rounds.is_empty()
+    }
+
     pub fn clear(&mut self) {
         self.rounds.clear();
     }

@@ -3,7 +3,8 @@
 //! Every interruption is handled the same way, whether it is a rebalance, a pause, an outage or a lack of memory: stop
 //! fetching, keep polling to stay in the consumer group, and later fetch again. Rows that are queued are still written.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -19,7 +20,7 @@ use crate::cluster::Cluster;
 use crate::compaction::GapCheck;
 use crate::kafka::{Cleanup, Kafka, is_connection_error};
 use crate::memory::Share;
-use crate::offsets::{MustStop, Offsets, Topic, offsets_of, recreated, resume_offset};
+use crate::offsets::{MustStop, Offsets, Topic, deleted_unread, offsets_of, recreated, resume_offset};
 use crate::pending::Pending;
 use crate::round::{QUEUE_POLL, Round};
 use crate::run::Run;
@@ -258,6 +259,10 @@ impl<'a> Reader<'a> {
             return Ok(());
         }
         let retained = self.topic.ranges(&Vec::from_iter(checkpoints.keys().copied()))?;
+        if self.run.source.group.definition().has_aggregates() && self.stop_after_deleted(&retained)? {
+            return Ok(());
+        }
+        let checkpoints = &self.round.checkpoints;
         let resume = |(partition, range): (&i32, _)| {
             Ok((*partition, resume_offset(self.topic.name, &checkpoints[partition], range)?))
         };
@@ -273,6 +278,30 @@ impl<'a> Reader<'a> {
         self.round.note_ends(&ends);
         (self.ends_at_start, self.expected, self.at_end) = (Some(ends), starts, BTreeSet::new());
         Ok(())
+    }
+
+    /// Returns whether Kafka has deleted unread records. It then stops the source, with its checkpoints after them.
+    ///
+    /// Aggregates cannot continue with a rewind. It would lose the offsets of the other partitions, and no time tells read
+    /// records from unread ones, because producers choose the timestamps.
+    fn stop_after_deleted(&mut self, retained: &BTreeMap<i32, Range<i64>>) -> anyhow::Result<bool> {
+        let mut checkpoints = self.round.checkpoints.clone();
+        let is_deleted = |at: &Checkpoint| retained.get(&at.partition).is_some_and(|kept| at.next_offset < kept.start);
+        let Some(first) = checkpoints.values().find(|at| is_deleted(at)) else { return Ok(false) };
+        let stop = deleted_unread(self.topic.name, first, &retained[&first.partition], "run `stoa source resume`");
+        self.flush();
+        // A checkpoint must not pass rows that are still queued.
+        ensure!(self.pending.is_empty(), "Kafka has deleted unread records, and earlier rows are not written yet");
+        let mut progress = self.run.progress();
+        for checkpoint in checkpoints.values_mut().filter(|at| is_deleted(at)) {
+            checkpoint.next_offset = retained[&checkpoint.partition].start;
+            progress.partitions.entry(checkpoint.partition).and_modify(|known| known.checkpoint = *checkpoint);
+        }
+        // One report has both, so the records are never skipped without a stop.
+        (progress.must_stop, progress.stalled) = (Some(stop.0), None);
+        drop(progress);
+        self.round.seek(checkpoints);
+        Ok(true)
     }
 
     fn read_round(&mut self) -> anyhow::Result<()> {

@@ -66,16 +66,9 @@ impl Catalog {
     /// A rewind is therefore correct only if it repeats records that the source has already read, which a stopped source
     /// may need to do. So for aggregates, `earliest` does not go back before the source's start.
     ///
-    /// `read_until_us` is the time up to which the source has read every Kafka partition, if it has checkpoints.
-    ///
     /// # Errors
     /// [`ErrorCode::Conflict`] if the source feeds aggregates and the rewind could miscount events.
-    pub fn resolve_rewind(
-        &self,
-        source: &KnownSource,
-        to: StartPosition,
-        read_until_us: Option<i64>,
-    ) -> Result<StartPosition, ErrorBody> {
+    pub fn resolve_rewind(&self, source: &KnownSource, to: StartPosition) -> Result<StartPosition, ErrorBody> {
         if !self.group(source.group).is_some_and(|known| known.group.has_aggregates()) {
             return Ok(to);
         }
@@ -86,11 +79,8 @@ impl Catalog {
             }
             (_, StartPosition::Time(start), StartPosition::Time(to)) if to < start => BEFORE_START,
             (_, start @ StartPosition::Time(_), StartPosition::Earliest) => return Ok(start),
-            // The time at which such a source started is not recorded.
-            (_, StartPosition::Latest, StartPosition::Earliest) => match read_until_us {
-                Some(time_us) => return Ok(StartPosition::Time(time_us)),
-                None => BEFORE_START,
-            },
+            // Neither the offsets nor the time at which such a source started are recorded.
+            (_, StartPosition::Latest, StartPosition::Earliest) => BEFORE_START,
             _ => return Ok(to),
         };
         reject(ErrorCode::Conflict, format!("source {} feeds aggregates, so {why}", source.definition.full_name()))

@@ -54,11 +54,10 @@ fn a_stopped_source_can_be_rewound_as_far_as_its_start() {
     let mut source =
         KnownSource { definition, group: group.id, epoch: 1, start, paused: false, stopped: Some("lost".into()) };
     let rewinds = [start, StartPosition::Time(4), StartPosition::Earliest];
-    assert_eq!(rewinds.map(|to| catalog.resolve_rewind(&source, to, Some(9)).ok()), [Some(start), None, Some(start)]);
+    assert_eq!(rewinds.map(|to| catalog.resolve_rewind(&source, to).ok()), [Some(start), None, Some(start)]);
 
     source.definition.start = StartPosition::Latest;
-    let earliest = |read_until_us| catalog.resolve_rewind(&source, StartPosition::Earliest, read_until_us).ok();
-    assert_eq!((earliest(Some(9)), earliest(None)), (Some(StartPosition::Time(9)), None));
+    assert_eq!(catalog.resolve_rewind(&source, StartPosition::Earliest).ok(), None);
 }
 
 #[test]

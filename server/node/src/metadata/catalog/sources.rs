@@ -146,14 +146,11 @@ impl CatalogRequests {
         (who, mut control): (Principal, SourceControl),
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let Sources { catalog, progress, .. } = self.metadata.read_metadata(attempt.timeout, Sources::of).await?;
+        let Sources { catalog, .. } = self.metadata.read_metadata(attempt.timeout, Sources::of).await?;
         catalog.may_write(&who, local_source(&catalog, &who, &control.name)?.group)?;
         if let SourceAction::Rewind(to) = control.action {
             let source = catalog.open_source(&who, &control.name)?;
-            let partitions = progress.status(source, self.clock.cluster_time_us()).partitions;
-            let read_until =
-                partitions.iter().map(|status| status.reported_us.saturating_sub(status.progress.delay_us));
-            control.action = SourceAction::Rewind(catalog.resolve_rewind(source, to, read_until.min())?);
+            control.action = SourceAction::Rewind(catalog.resolve_rewind(source, to)?);
         }
         let details = match control.action {
             SourceAction::Pause => serde_json::json!({"paused": control.name}),
