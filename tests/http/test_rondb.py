@@ -116,7 +116,7 @@ def batch(*reads):
         ("items", {"sku": 36}, [36] + [None] * 7, [200]),
         ("items", {"sku": 'ü"'}, ['ü"'] + [None] * 7, [404]),
         ("trade", {"id": 1, "seller_id": 2}, [31, 2, 42], [200, 200]),
-        ("trade", {"id": 1}, [31, 1, 31], [200, 200]),
+        ("trade", {"id": 1}, [31, None, None], [200, 400]),
         ("trade", {"seller_id": 2}, [None, 2, 42], [400, 200]),
         ("labelled", A, ["a", 31], [200]),
         ("recent", {"id": 1}, [None], [404]),

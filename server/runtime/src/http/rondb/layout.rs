@@ -2,7 +2,7 @@
 //! identify feature groups by their Hopsworks IDs. Tags record all of that (docs/guides/hopsworks.md), and `stoa
 //! import` writes them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value as Json;
 use stoa_catalog::Catalog;
@@ -21,6 +21,8 @@ pub(super) struct Layout<'a> {
     /// The names of each key, in order of precedence. The plan's keys come first; the remaining keys are not used for
     /// reading.
     keys: Vec<Vec<&'a str>>,
+    /// Key columns of feature groups that are read in several roles. An entry may have them, but they stand for no role.
+    shared_columns: Vec<&'a str>,
 }
 
 /// One position in a vector.
@@ -46,7 +48,8 @@ impl<'a> Layout<'a> {
         let slots =
             slots.map(|(at, of)| Slot { name: &of.name, ty: Some(of.ty), source: Source::Column(at) }).collect();
         let keys = plan.keys.iter().map(|key| vec![key.name.as_str()]).collect();
-        let (mut layout, mut positions) = (Self { plan, slots, group_ids: Vec::new(), keys }, BTreeMap::new());
+        let mut layout = Self { plan, slots, group_ids: Vec::new(), keys, shared_columns: Vec::new() };
+        let mut positions = BTreeMap::new();
         let wrong =
             |position, why| Reason::Layout.of(format!("invalid tags on view {}: position {position} {why}", plan.name));
         for (left, right) in tags(catalog, &Subject::View(view)) {
@@ -66,14 +69,23 @@ impl<'a> Layout<'a> {
             let ty = plan.keys.get(key).and_then(|key| FeatureType::parse(&key.ty.to_string()).ok());
             layout.slots.insert(position, Slot { name, ty, source: Source::Key(key) });
         }
+        let mut roles = BTreeMap::<&str, BTreeSet<usize>>::new();
         for read in &plan.groups {
             let known =
                 catalog.group(read.id).ok_or_else(|| Reason::NoGroup.of(format!("{} was dropped", read.name)))?;
             layout.group_ids.push(group_id(catalog, &known.group)?);
             for (part, own) in read.key().iter().zip(&known.group.entity.keys) {
                 if let KeyPart::Given(at) = part {
-                    layout.keys[*at].push(&own.name);
+                    roles.entry(&own.name).or_default().insert(*at);
                 }
+            }
+        }
+        for (column, mut keys) in roles {
+            keys.extend(layout.key_named(column));
+            // A missing serving key falls back to its column's name, unless that could be the key of another role.
+            match keys.first() {
+                Some(&at) if keys.len() == 1 => layout.keys[at].push(column),
+                _ => layout.shared_columns.push(column),
             }
         }
         Ok(layout)
@@ -91,7 +103,8 @@ impl<'a> Layout<'a> {
         if entry.is_empty() {
             return Err(Reason::NoKey.of(format!("the entry has no keys; {}", right())));
         }
-        if let Some(name) = entry.keys().find(|name| self.key_named(name).is_none()) {
+        let is_known = |name: &str| self.key_named(name).is_some() || self.shared_columns.contains(&name);
+        if let Some(name) = entry.keys().find(|name| !is_known(name)) {
             return Err(Reason::Key.of(format!("{name:.64} is not a serving key; {}", right())));
         }
         let given =
