@@ -23,6 +23,8 @@ _COMMIT = re.compile(rf"{_LOG}/(\d{{20}})\.json")
 _CHECKPOINT = re.compile(rf"{_LOG}/(\d{{20}})\.checkpoint(?:\.\d{{10}}\.(\d{{10}})|\.[-\w]{{36}})?\.(?:parquet|json)")
 # How far to list before an older version. Writers make a checkpoint every 10 or 100 commits by default.
 _CHECKPOINT_DISTANCE = 200
+# A page of a listing has 1,000 files, and Spark writes two for each commit.
+_PAGE_COMMITS = 500
 _READER_VERSION_MAX = 3
 # Columns of the variant type are refused one by one.
 _READER_FEATURES = {
@@ -148,22 +150,63 @@ def reporting_damage(storage: Storage) -> Iterator[None]:
 
 def _list_objects(storage: Storage, oldest: int | None) -> dict[str, int]:
     """The sizes of the log's files by path, from a checkpoint at or before `oldest` if one is near."""
-    if (hint := _last_checkpoint(storage)) is not None:
+    if last := _last_checkpoint(storage):
+        hint, paths = last
         needed = hint if oldest is None else min(oldest, hint)
         if (first := hint if needed == hint else needed - _CHECKPOINT_DISTANCE) > 0:
             sizes = storage.sizes_after(_LOG, f"{first:020}")
+            if sizes is None:
+                sizes = _look_up(storage, needed, hint, paths)
             if any(version <= needed for version in _complete_checkpoints(sizes)):
                 return sizes
     return {entry.path: entry.size for entry in storage.list(_LOG)}
 
 
-def _last_checkpoint(storage: Storage) -> int | None:
-    """Only a hint: the file can be missing, outdated or damaged."""
+def _look_up(storage: Storage, needed: int, hint: int, hinted_paths: Sequence[str]) -> dict[str, int]:
+    """Finds a checkpoint at or before `needed` and the commits after it, with a request for each file.
+
+    Returns nothing if that takes more requests than a listing of the whole log.
+    """
+    sizes: dict[str, int] = {}
+    requests_left = hint // _PAGE_COMMITS
+
+    def exists(path: str) -> bool:
+        nonlocal requests_left
+        requests_left -= 1
+        with suppress(FileNotFoundError), storage.open(path) as file:
+            sizes[path] = file.size()
+        return path in sizes
+
+    version = needed
+    while hint - version < requests_left:
+        if all(map(exists, hinted_paths if version == hint else [_single_checkpoint(version)])):
+            break
+        version -= 1
+    while max(hint - version, 0) < requests_left:
+        if not exists(f"{_LOG}/{version + 1:020}.json"):
+            return sizes if version >= hint else {}
+        version += 1
+    return {}
+
+
+def _last_checkpoint(storage: Storage) -> tuple[int, list[str]] | None:
+    """Its version and files. They are only a hint: the file that names them can be missing, outdated or damaged."""
     with suppress(FileNotFoundError, ValueError, RecursionError):
         match json.loads(storage.read(f"{_LOG}/_last_checkpoint")):
+            case {"version": int(version), "v2Checkpoint": {"path": str(name)}} if _CHECKPOINT.fullmatch(
+                f"{_LOG}/{name}"
+            ):
+                return version, [f"{_LOG}/{name}"]
+            case {"version": int(version), "parts": int(parts)} if 1 < parts <= _PAGE_COMMITS:
+                stem = f"{_LOG}/{version:020}.checkpoint"
+                return version, [f"{stem}.{part:010}.{parts:010}.parquet" for part in range(1, parts + 1)]
             case {"version": int(version)}:
-                return version
+                return version, [_single_checkpoint(version)]
     return None
+
+
+def _single_checkpoint(version: int) -> str:
+    return f"{_LOG}/{version:020}.checkpoint.parquet"
 
 
 def _list_directory(storage: Storage) -> dict[str, int]:

@@ -203,13 +203,15 @@ class Storage:
                         entries.append(Entry(str(file.relative_to(self.uri)), status.st_size, status.st_mtime))
             return entries
 
-    def sizes_after(self, directory: str, name: str) -> dict[str, int]:
-        """On S3, the sizes by path of the files in a directory whose names sort after `name`."""
+    def sizes_after(self, directory: str, name: str) -> dict[str, int] | None:
+        """On S3, the sizes by path of the files in a directory whose names sort after `name`.
+
+        None with the credentials of a profile. Only deltalake can use those, and it always lists from the start.
+        """
         try:
             return {f"{directory}/{later}": size for later, size in _native.list_after(self.uri_of(directory), name)}
         except InvalidInput:
-            # Only deltalake can use the credentials of a profile, and it always lists from the start.
-            return {entry.path: entry.size for entry in self.list(directory) if entry.path > f"{directory}/{name}"}
+            return None
 
     def delete(self, path: str) -> None:
         """Deletes a file, if it exists."""
