@@ -1,5 +1,7 @@
 //! Definitions of feature groups and views, as dicts.
 
+use std::collections::BTreeMap;
+
 use pyo3::prelude::*;
 use stoa_client::arrow::ArrowColumn;
 use stoa_client::plan::{ColumnPlan, ViewPlan};
@@ -30,6 +32,8 @@ pub struct GroupDefinition {
     /// By position.
     features: Vec<FeatureDefinition>,
     aggregates: Vec<AggregateDefinition>,
+    /// By the position of an aggregate: what replaces its `filter_sql`, which earlier releases read from history tables.
+    aggregates_exact_sql: BTreeMap<String, String>,
     event_id: Vec<u16>,
     event_id_limit: Option<u16>,
     /// `None` also for lifetime.
@@ -95,6 +99,10 @@ struct ColumnDefinition {
 
 impl GroupDefinition {
     pub fn of(group: &FeatureGroup) -> Self {
+        let exact_sql = |(position, aggregate): (u16, Aggregate)| {
+            let filter = aggregate.compile_filter(&group.features).ok()??;
+            Some((position.to_string(), filter.exact_sql()?.to_owned()))
+        };
         Self {
             id: group.id.0,
             name: group.full_name(),
@@ -107,6 +115,7 @@ impl GroupDefinition {
             schema_version: group.schema_version,
             features: group.features.iter().map(FeatureDefinition::of).collect(),
             aggregates: AggregateDefinition::all(group),
+            aggregates_exact_sql: group.aggregates().filter_map(exact_sql).collect(),
             event_id_limit: group.event_id().map(|id| id.limit),
             event_id_horizon_us: group.event_id().map(|id| id.horizon_us).filter(|us| *us != LIFETIME),
             event_id: group.event_id().map(|id| id.columns).unwrap_or_default(),

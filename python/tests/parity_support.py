@@ -22,7 +22,7 @@ def decimals(scale, *digits):
 
 
 # Each column's type and values. An infinity widens a file's statistics so far that they include NaN, so some columns
-# have none. Where a sum can overflow, the large values have one sign, because online it depends on their order.
+# have none. Where a sum can overflow, the large values have one sign, because rounding depends on their order.
 COLUMNS = {
     "flag": ("Bool", [False, True]),
     "int8": ("Int8", [-128, -1, 0, 2, 127]),

@@ -20,7 +20,7 @@ image:
   pullSecrets: []
 
 # The highest cluster version that the image supports. The cluster reaches it when the upgrade is finalized.
-clusterVersion: 24
+clusterVersion: 25
 
 # The ID of a lost cluster that this installation replaces, as 32 hexadecimal digits. If empty, the cluster gets a new ID.
 clusterId: ""

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::comparison::{Comparison, Side, accepted_by, constant};
 use super::cost::Work;
 use super::encoders::{Encoder, HASH_BUCKET, HASH_BUCKETS_MAX, ONE_HOT, TABLE_FUNCTIONS, Table, usage};
 use super::functions::{INT_TO_FLOAT, Implementation, Parameter, VARIADIC, canonical, is_null, names, overloads};
@@ -82,6 +83,7 @@ impl Compiler<'_> {
                 return Err(ExpressionError::at(text, node.offset, message));
             }
         }
+        self.compare_decimals_exactly(text, &nodes, &operands);
         self.fuse_scaling(&nodes, &operands);
         let is_one_hot = matches!(nodes.last().and_then(Node::as_call), Some((ONE_HOT, _)));
         let Some((step, ty)) = operands.pop().flatten().filter(|(_, ty)| is_one_hot || item_type(*ty).is_none()) else {
@@ -94,6 +96,27 @@ impl Compiler<'_> {
         let (name, sources) = (feature.plain_name().to_owned(), std::mem::take(&mut self.sources));
         self.outputs.push(Output { name, ty, sources, step });
         Ok(())
+    }
+
+    /// Replaces the steps that are a [`Comparison`]. Their number stays, and so does what fits the limit.
+    fn compare_decimals_exactly(&mut self, text: &str, nodes: &[Node], operands: &[Operand]) {
+        for (node, result) in nodes.iter().zip(operands) {
+            let side = |at: usize| match (constant(text, nodes, at), operands[at]?) {
+                (Some(number), _) => Some(Side::Constant(number)),
+                (_, (step, T::Int64)) => Some(Side::Integer(step)),
+                (_, (step, _)) => {
+                    matches!(self.steps[step], Step::Load(_, T::Decimal128 { .. })).then_some(Side::Decimal(step))
+                }
+            };
+            if let (Some((operator, &[left, right])), &Some((step, _))) = (node.as_call(), result)
+                && let (Some(accepts), Some(left), Some(right)) = (accepted_by(operator), side(left), side(right))
+                && [left, right].iter().any(|side| matches!(side, Side::Decimal(_)))
+                && let Step::Call(_, [first, second, _], _) = self.steps[step]
+            {
+                let comparison = Comparison { accepts, floats: [first, second], sides: [left, right] };
+                self.steps[step] = Step::Compare(Box::new(comparison));
+            }
+        }
     }
 
     /// Replaces the last step if the expression is a [`Scaling`]. The others stay, and count toward the limit.

@@ -19,7 +19,7 @@ const ARITHMETIC_NS: u64 = 6;
 const LOAD_NS: u64 = 20;
 /// A call of a mathematical, calendar, string or array function.
 const FUNCTION_NS: u64 = 60;
-/// Converting a decimal to a float through text.
+/// Converting a decimal to a float through text, or comparing the digits of two.
 pub(super) const DECIMAL_NS: u64 = 300;
 /// The remainder of floats, and rounding through text. Both loop over the digits of the exponent's range.
 const LONG_DIVISION_NS: u64 = 1_000;
@@ -158,6 +158,10 @@ pub(super) fn estimate<'a>(
                 cpu_ns += rows * if matches!(ty, T::Decimal128 { .. }) { DECIMAL_NS } else { LOAD_NS };
                 match ty {
                     T::String | T::Array(_) => Size::of(&load(source)),
+                    T::Decimal128 { .. } => {
+                        bytes += rows * size_of::<Option<i128>>() as u64;
+                        Size::default()
+                    }
                     T::FixedArray { items } => Size::in_every_row(4 * u64::from(items), rows),
                     _ => Size::default(),
                 }
@@ -207,6 +211,10 @@ pub(super) fn estimate<'a>(
                     T::FixedArray { items } => Size::in_every_row(4 * u64::from(items), rows),
                     _ => Size::default(),
                 }
+            }
+            Step::Compare(_) => {
+                cpu_ns += rows * DECIMAL_NS;
+                Size::default()
             }
             Step::Scale(..) | Step::Skip => Size::default(),
         };

@@ -98,7 +98,7 @@ impl Decimal {
         Self::new(self.unscaled / unit + self.unscaled % unit / (unit / 2), digits.into())
     }
 
-    fn new(mut unscaled: i128, mut scale: i64) -> Option<Self> {
+    pub(super) fn new(mut unscaled: i128, mut scale: i64) -> Option<Self> {
         while scale > 0 && unscaled % 10 == 0 {
             (unscaled, scale) = (unscaled / 10, scale - 1);
         }

@@ -3,9 +3,10 @@
 //! Every replica evaluates them, and so do DuckDB and Spark. They are therefore limited to comparisons and logic, which
 //! give the same result on every machine and engine.
 
+use super::comparison::{accepted_by, constant};
 use super::compiler::expression_type;
 use super::parser::{Node, NodeKind, parse};
-use super::{CompileError, Cost, ExpressionError, Program, Source, Vector};
+use super::{CompileError, Cost, Decimal, ExpressionError, Program, Source, Vector};
 use crate::model::feature::Feature;
 use crate::model::on_demand::{OnDemand, OnDemandFeature};
 use crate::values::types::FeatureType as T;
@@ -13,7 +14,9 @@ use crate::values::value::Value;
 
 /// Maximum length of a filter. It bounds the depth of its SQL.
 pub const FILTER_BYTES_MAX: usize = 512;
-const COMPARISONS: [&str; 7] = ["=", "<>", "!=", "<", "<=", ">", ">="];
+/// The digits before and after the decimal point in the [sortable text](Filter::exact_sql) of a number.
+const WHOLE_DIGITS: usize = 39;
+const FRACTION_DIGITS: usize = 38;
 
 /// A condition on the fields of an event.
 #[derive(Debug)]
@@ -22,6 +25,7 @@ pub struct Filter {
     /// The position and type of each feature that it reads.
     fields: Vec<(u16, T)>,
     sql: String,
+    exact_sql: String,
 }
 
 impl Filter {
@@ -35,6 +39,7 @@ impl Filter {
             ));
         }
         let (nodes, mut sql, mut fields) = (parse(text)?, Vec::new(), Vec::new());
+        let mut exact_sql = Vec::new();
         for node in &nodes {
             let rendered = match &node.kind {
                 NodeKind::Literal(value) => Ok(literal(value)),
@@ -44,7 +49,13 @@ impl Filter {
                 }),
                 NodeKind::Call(name, arguments) => call(name, arguments, &nodes, &sql),
             };
-            sql.push(rendered.map_err(|message| ExpressionError::at(text, node.offset, message))?);
+            let rendered = rendered.map_err(|message| ExpressionError::at(text, node.offset, message))?;
+            let exact = node.as_call().and_then(|(name, arguments)| {
+                exact_comparison((text, &nodes), name, arguments, features)
+                    .or_else(|| call(name, arguments, &nodes, &exact_sql).ok())
+            });
+            exact_sql.push(exact.unwrap_or_else(|| rendered.clone()));
+            sql.push(rendered);
         }
         // The result needs a name that no field has.
         let name =
@@ -53,7 +64,8 @@ impl Filter {
         let definition = OnDemand { inputs: Vec::new(), features: vec![result] };
         match Program::compile(&definition, fields.iter().map(|(at, ty)| (&*features[usize::from(*at)].name, *ty))) {
             Ok(program) if program.outputs()[0].ty == T::Bool => {
-                Ok(Self { program, fields, sql: sql.pop().unwrap_or_default() })
+                let [sql, exact_sql] = [sql, exact_sql].map(|mut nodes| nodes.pop().unwrap_or_default());
+                Ok(Self { program, fields, sql, exact_sql })
             }
             Err(CompileError::Expression(_, error)) => Err(error),
             _ => Err(ExpressionError::at(text, 0, "the result must be a Bool")),
@@ -69,6 +81,13 @@ impl Filter {
     /// uppercase hexadecimal, and a float or decimal as a finite DOUBLE or null.
     pub fn sql(&self) -> &str {
         &self.sql
+    }
+
+    /// The SQL to use instead if it compares decimals. It also expects an integer or decimal as `_exact_N`, a text that
+    /// sorts like the number: its digits, padded with zeros to 39 before and 38 after the decimal point. A negative
+    /// number has a minus sign, and the difference from 9 in place of each digit.
+    pub fn exact_sql(&self) -> Option<&str> {
+        (self.exact_sql != self.sql).then_some(&self.exact_sql)
     }
 
     /// Whether the condition is true, for each row. `column` returns the values of a feature by its position and type.
@@ -109,6 +128,36 @@ fn literal(value: &Value) -> String {
     }
 }
 
+/// The SQL of a call, if it is a [`Comparison`](super::comparison::Comparison).
+fn exact_comparison(
+    (text, nodes): (&str, &[Node]),
+    operator: &str,
+    arguments: &[usize],
+    features: &[Feature],
+) -> Option<String> {
+    // Its SQL, and whether it is a decimal feature.
+    let side = |at: usize| match &nodes[at].kind {
+        NodeKind::Name(name) => match field(name, features).ok()? {
+            (at, T::Decimal128 { .. }) => Some((format!("_exact_{at}"), true)),
+            (at, ty) => (expression_type(ty) == Some(T::Int64)).then(|| (format!("_exact_{at}"), false)),
+        },
+        _ => Some((sortable(constant(text, nodes, at)?), false)),
+    };
+    let (&[left, right], Some(_)) = (arguments, accepted_by(operator)) else { return None };
+    let ((left, is_left_decimal), (right, is_right_decimal)) = (side(left)?, side(right)?);
+    (is_left_decimal || is_right_decimal).then(|| format!("{left} {operator} {right}"))
+}
+
+fn sortable(number: Decimal) -> String {
+    let (unscaled, scale) = number.parts();
+    let leading = format!("{:0>width$}", unscaled.unsigned_abs(), width = WHOLE_DIGITS + scale as usize);
+    let digits = format!("{leading:0<width$}", width = WHOLE_DIGITS + FRACTION_DIGITS);
+    match unscaled < 0 {
+        true => format!("'-{}'", String::from_iter(digits.bytes().map(|digit| char::from(b'9' - digit + b'0')))),
+        false => format!("'{digits}'"),
+    }
+}
+
 fn call(name: &str, arguments: &[usize], nodes: &[Node], sql: &[String]) -> Result<String, String> {
     let is_simple = |at: usize| !matches!(&nodes[at].kind, NodeKind::Call(name, _) if name != "-");
     match (name, arguments) {
@@ -117,7 +166,7 @@ fn call(name: &str, arguments: &[usize], nodes: &[Node], sql: &[String]) -> Resu
         ("IS NULL", &[a]) => Ok(format!("(({}) IS NULL)", sql[a])),
         ("AND", &[a, b]) => Ok(format!("({}) AND ({})", sql[a], sql[b])),
         ("OR", &[a, b]) => Ok(format!("{} OR {}", sql[a], sql[b])),
-        (_, &[a, b]) if COMPARISONS.contains(&name) && is_simple(a) && is_simple(b) => {
+        (_, &[a, b]) if accepted_by(name).is_some() && is_simple(a) && is_simple(b) => {
             Ok(format!("{} {name} {}", sql[a], sql[b]))
         }
         _ => {

@@ -68,6 +68,7 @@ macro_rules! generic {
             Vector::Int($values) => $body,
             Vector::Float($values) => $body,
             Vector::Bytes($values) => $body,
+            Vector::Decimal(..) => unreachable!("decimals are rounded when they are loaded"),
         }
     };
 }

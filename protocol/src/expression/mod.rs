@@ -9,6 +9,7 @@
 //! Every function must be linear in the size of its arguments and result, because [`Program::cost`] relies on that.
 
 mod char_set;
+mod comparison;
 mod compiler;
 pub(crate) mod cost;
 mod decimal;

@@ -1,8 +1,9 @@
 //! The compiled on-demand features of a view.
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::comparison::Comparison;
 use super::compiler::{Compiler, expression_type};
 use super::cost::{Cost, Growth, Work, estimate};
 use super::encoders::{Encoder, Table};
@@ -62,6 +63,7 @@ pub(super) enum Step {
     Load(Source, FeatureType),
     Constant(FeatureType, Option<Vec<u8>>),
     Call(Kernel, [usize; 3], Work),
+    Compare(Box<Comparison>),
     List(ListKernel, [usize; 3], [ItemType; 2]),
     /// With the index of its buffer.
     Build(Builder, [usize; 3], usize, Growth),
@@ -203,12 +205,23 @@ impl Program {
         let buffers = Vec::from_iter((0..self.buffers).map(|_| OnceCell::new()));
         let mut bytes_left = STRING_RESULT_BYTES_MAX;
         let mut vectors: Vec<Vector<'_>> = Vec::with_capacity(self.steps.len());
-        for step in &self.steps {
+        let mut decimals = BTreeMap::new();
+        for (at, step) in self.steps.iter().enumerate() {
             if is_interrupted() {
                 return Err(EvaluationError::Interrupted);
             }
             vectors.push(match step {
-                Step::Load(source, _) => load(*source),
+                Step::Load(source, _) => {
+                    let loaded = load(*source);
+                    match loaded.rounded() {
+                        Some(floats) => {
+                            decimals.insert(at, loaded);
+                            floats
+                        }
+                        None => loaded,
+                    }
+                }
+                Step::Compare(comparison) => comparison.evaluate(&vectors, &decimals),
                 Step::Constant(ty, value) => Vector::repeat(*ty, value.as_deref(), rows),
                 Step::Call(kernel, arguments, Work::Scan | Work::Slice) => {
                     scan(arguments.map(|at| &vectors[at]), &|v| kernel(v), is_interrupted)?
@@ -251,6 +264,7 @@ fn skip_unused(steps: &mut [Step], outputs: &[Output]) {
             Step::Call(_, arguments, _) | Step::List(_, arguments, _) | Step::Build(_, arguments, ..) => {
                 needed.extend(*arguments);
             }
+            Step::Compare(comparison) => needed.extend(comparison.arguments()),
             Step::Encode(_, argument) | Step::Scale(_, argument) => _ = needed.insert(*argument),
             Step::Load(..) | Step::Constant(..) | Step::Skip => {}
         }

@@ -220,6 +220,7 @@ fn only_value<'a>(vector: Vector<'_>) -> Scalar<'a> {
         Vector::Bool(one) => one[0].map(Scalar::Bool),
         Vector::Int(one) => one[0].map(|number| Scalar::Exact(number.into())),
         Vector::Float(one) => one[0].is_finite().then_some(Scalar::Float(one[0])),
+        Vector::Decimal(..) => unreachable!("no function returns a decimal"),
         Vector::Bytes(one) => one[0].map(|bytes| Scalar::Text(String::from_utf8_lossy(bytes).into_owned().into())),
     };
     value.unwrap_or(Scalar::Null)

@@ -48,6 +48,21 @@ fn evaluate(expression: &str) -> Value {
 }
 
 #[test]
+fn a_decimal_is_compared_by_its_digits() {
+    for (expression, expected) in [
+        ("price = 2048.99", true),
+        ("price = 2048.990000000000000001", false),
+        ("2048.990000000000000001 > price", true),
+        ("price BETWEEN 2048.98 AND 204898.9999999999999999e-2", false),
+        ("price NOT IN (2048.990000000000000001, n) AND tiny = -1e-23", true),
+        ("tiny > -1e308 AND tiny < 1e-300", true),
+        ("CAST(price AS Float64) = 2048.990000000000000001", true),
+    ] {
+        assert_eq!(evaluate(expression), Value::Bool(expected), "{expression}");
+    }
+}
+
+#[test]
 fn precedence_literals_and_nulls_follow_sql() {
     for (expression, expected) in [
         ("1 + 2 * 3 - 4 - -N % 4", Value::Int(0)),

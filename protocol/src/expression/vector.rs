@@ -15,6 +15,8 @@ pub enum Vector<'a> {
     Int(Vec<Option<i64>>),
     /// Finite numbers, with NaN for null, so that arithmetic propagates nulls without branches.
     Float(Vec<f64>),
+    /// A scale, and unscaled decimals. Only comparisons use their digits; other operations get the nearest floats.
+    Decimal(u8, Vec<Option<i128>>),
     /// Encoded strings or arrays.
     Bytes(Vec<Option<&'a [u8]>>),
 }
@@ -40,8 +42,7 @@ impl<'a> Vector<'a> {
             T::Float32 => Self::floats(fixed(values, f64::NAN, |bytes| f32::from_le_bytes(bytes).into())),
             T::Float64 => Self::floats(fixed(values, f64::NAN, f64::from_le_bytes)),
             T::Decimal128 { scale } => {
-                let convert = decimal_to_float(scale);
-                Self::Float(fixed(values, f64::NAN, |bytes| convert(i128::from_le_bytes(bytes))))
+                Self::Decimal(scale, fixed(values, None, |bytes| Some(i128::from_le_bytes(bytes))))
             }
             T::String | T::Binary | T::Json | T::Array(_) | T::FixedArray { .. } => Self::Bytes(values.collect()),
         }
@@ -57,11 +58,19 @@ impl<'a> Vector<'a> {
         Self::decode(ty, std::iter::once(value)).repeat_first(rows)
     }
 
+    /// The nearest floats, if it has decimals.
+    pub(crate) fn rounded(&self) -> Option<Self> {
+        let Self::Decimal(scale, values) = self else { return None };
+        let convert = decimal_to_float(*scale);
+        Some(Self::Float(values.iter().map(|value| value.map_or(f64::NAN, &convert)).collect()))
+    }
+
     pub(super) fn repeat_first(&self, rows: usize) -> Self {
         match self {
             Self::Bool(one) => Self::Bool(vec![one[0]; rows]),
             Self::Int(one) => Self::Int(vec![one[0]; rows]),
             Self::Float(one) => Self::Float(vec![one[0]; rows]),
+            Self::Decimal(scale, one) => Self::Decimal(*scale, vec![one[0]; rows]),
             Self::Bytes(one) => Self::Bytes(vec![one[0]; rows]),
         }
     }
@@ -71,6 +80,7 @@ impl<'a> Vector<'a> {
             Self::Bool(values) => values.len(),
             Self::Int(values) => values.len(),
             Self::Float(values) => values.len(),
+            Self::Decimal(_, values) => values.len(),
             Self::Bytes(values) => values.len(),
         }
     }
@@ -81,6 +91,7 @@ impl<'a> Vector<'a> {
             Self::Bool(values) => values.is_sorted_by(|a, b| a == b),
             Self::Int(values) => values.is_sorted_by(|a, b| a == b),
             Self::Float(values) => values.is_sorted_by(|a, b| a.to_bits() == b.to_bits()),
+            Self::Decimal(_, values) => values.is_sorted_by(|a, b| a == b),
             Self::Bytes(values) => values.is_sorted_by(|a, b| match (a, b) {
                 (Some(a), Some(b)) => std::ptr::eq(*a, *b),
                 _ => a.is_none() && b.is_none(),
@@ -93,6 +104,7 @@ impl<'a> Vector<'a> {
             Self::Bool(values) => Self::Bool(values[rows].to_vec()),
             Self::Int(values) => Self::Int(values[rows].to_vec()),
             Self::Float(values) => Self::Float(values[rows].to_vec()),
+            Self::Decimal(scale, values) => Self::Decimal(*scale, values[rows].to_vec()),
             Self::Bytes(values) => Self::Bytes(values[rows].to_vec()),
         }
     }
@@ -180,6 +192,7 @@ impl OutputColumn {
                 Encoded::Float32(values.iter().map(|value| (*value as f32).to_le_bytes()).collect())
             }
             Vector::Float(values) => Encoded::Float64(values.iter().map(|value| value.to_le_bytes()).collect()),
+            Vector::Decimal(..) => unreachable!("decimals are rounded when they are loaded"),
             Vector::Bytes(values) => {
                 let mut bytes = Vec::with_capacity(values.iter().flatten().map(|value| value.len()).sum());
                 let mut append = |value: &[u8]| {

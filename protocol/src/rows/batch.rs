@@ -76,6 +76,8 @@ pub struct RowBatch {
     sequences: Option<Range<usize>>,
     ops: Option<Range<usize>>,
     columns: Vec<BatchColumn>,
+    /// It is not part of the bytes. The command that logs the batch stores it.
+    is_exact: bool,
 }
 
 /// The location of one column in a batch.
@@ -164,7 +166,30 @@ impl RowBatch {
             columns.push(BatchColumn { feature, ty, validity, ends, values });
         }
         input.finish()?;
-        Ok(Self { bytes, group, schema_version, rows, key_ends, keys, event_times, sequences, ops, columns })
+        Ok(Self {
+            bytes,
+            group,
+            schema_version,
+            rows,
+            key_ends,
+            keys,
+            event_times,
+            sequences,
+            ops,
+            columns,
+            is_exact: false,
+        })
+    }
+
+    /// Whether its events are aggregated by the rules of [`EXACT_VERSION`](crate::versions::EXACT_VERSION). Otherwise
+    /// filters compare decimals as floats, and a sum that overflows stays null.
+    pub fn is_exact(&self) -> bool {
+        self.is_exact
+    }
+
+    /// Sets [`Self::is_exact`].
+    pub fn make_exact(&mut self) {
+        self.is_exact = true;
     }
 
     /// Validates the batch against a feature group: its schema version, features, types, keys and values, whether the

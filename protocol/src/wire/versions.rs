@@ -81,5 +81,8 @@ pub const ENCODERS_VERSION: u32 = 24;
 pub const LOGGING_VERSION: u32 = 24;
 /// From this cluster version on, the results of drift checks are kept as [trends](crate::trends).
 pub const TRENDS_VERSION: u32 = 24;
+/// From this cluster version on, the filters of aggregates compare decimals exactly, and a sum can recover from an
+/// overflow.
+pub const EXACT_VERSION: u32 = 25;
 /// The lowest and highest cluster version that this release supports.
-pub const SUPPORTED_VERSIONS: (u32, u32) = (FIRST_VERSION, ENCODERS_VERSION);
+pub const SUPPORTED_VERSIONS: (u32, u32) = (FIRST_VERSION, EXACT_VERSION);

@@ -44,6 +44,7 @@ pub struct PartitionMachine {
 /// The lowest cluster version at which a command may be proposed. Older releases cannot decode it.
 fn version_of(command: &Command) -> u32 {
     match command {
+        _ if command.is_exact() => EXACT_VERSION,
         Command::Append { .. } => stoa_protocol::versions::LOGGING_VERSION,
         Command::SeparateSessions
         | Command::WriteRemainder { group: Some(_), .. }

@@ -44,6 +44,9 @@ const KIND_APPEND: u8 = 195;
 const FLAG_STEP: u8 = 1;
 const FLAG_VALUES: u8 = 2;
 const FLAG_GROUP: u8 = 4;
+const FLAG_EXACT: u8 = 8;
+/// The position of the flags in a command.
+const FLAGS_AT: usize = 2;
 const WRITE_HEADER_BYTES: usize = 40;
 
 /// An entry of a partition's log.
@@ -53,7 +56,8 @@ const WRITE_HEADER_BYTES: usize = 40;
 ///  1  u8   kind: 0 noop, 1 define, 2 write, 3 stamp, 4 sweep, 5 repartition, 6 restore, 7 write remainder,
 ///          8 replace, 20 copied write
 ///  2  u8   flags: 1 the write belongs to a writer session; 2 (define, write) each value has its own event time;
-///          4 (write remainder) a u64 feature group takes the place of the rows (version 23)
+///          4 (write remainder) a u64 feature group takes the place of the rows (version 23);
+///          8 (any write with stored rows) its batches are exact (version 25)
 ///  3  5 zeros
 ///  8  define: the feature group
 ///     write:  i64 stamp, u128 session, u64 sequence (both 0 without a session), then at 40 the row batch
@@ -264,6 +268,25 @@ impl Command {
         self
     }
 
+    /// Makes the batches that a write stores [exact](RowBatch::is_exact). That needs cluster version 25.
+    #[must_use]
+    pub fn exact(mut self) -> Self {
+        match &mut self {
+            Self::Write { batch, .. } | Self::WriteRemainder { batch: Some(batch), .. } => batch.make_exact(),
+            Self::WriteCopied { batch, copy, .. } => {
+                batch.make_exact();
+                copy.1.make_exact();
+            }
+            _ => {}
+        }
+        self
+    }
+
+    /// Whether it is a write that [`Self::exact`] has changed.
+    pub fn is_exact(&self) -> bool {
+        self.batch().is_some_and(RowBatch::is_exact)
+    }
+
     /// The batch that the command writes.
     pub fn batch(&self) -> Option<&RowBatch> {
         match self {
@@ -322,6 +345,14 @@ impl Command {
 
     /// The length of `out` must be a multiple of 8.
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        let start = out.len();
+        self.put_kind(out);
+        if self.is_exact() {
+            out[start + FLAGS_AT] |= FLAG_EXACT;
+        }
+    }
+
+    fn put_kind(&self, out: &mut Vec<u8>) {
         match self {
             Self::Packed(pack) => {
                 put_head(KIND_PACKED, 0, out);
@@ -411,16 +442,24 @@ impl Command {
         let flags = u8::get(&mut input)?;
         input.align(8)?;
         let allowed = match kind {
-            KIND_WRITE => FLAG_STEP | FLAG_VALUES,
+            KIND_WRITE if flags & FLAG_VALUES == 0 => FLAG_STEP,
+            KIND_WRITE => FLAG_STEP | FLAG_VALUES | FLAG_EXACT,
             KIND_DEFINE => FLAG_VALUES,
-            KIND_REMAINDER => FLAG_STEP | FLAG_GROUP,
-            KIND_COPIED | KIND_APPEND => FLAG_STEP,
+            KIND_REMAINDER => FLAG_STEP | FLAG_GROUP | FLAG_EXACT,
+            KIND_COPIED => FLAG_STEP | FLAG_EXACT,
+            KIND_APPEND => FLAG_STEP,
             _ => 0,
         };
         if flags & !allowed != 0 {
             return Err(DecodeError::invalid("a command's flags field", flags, format!("a subset of {allowed:#b}")));
         }
-        let command = Self::decode_kind(kind, flags, input, bytes)?;
+        let mut command = Self::decode_kind(kind, flags, input, bytes)?;
+        if flags & FLAG_EXACT != 0 {
+            command = command.exact();
+            if !command.is_exact() {
+                return Err(DecodeError::invalid("a command's flags field", flags, "flag 8 only with rows"));
+            }
+        }
         Ok(if flags & FLAG_VALUES != 0 { command } else { command.by_row() })
     }
 
@@ -537,6 +576,8 @@ mod tests {
             Command::Write { stamp_us: -1, step: None, batch: batch.clone() },
             Command::Write { stamp_us: 9, step, batch: batch.clone() }.unstored(),
             Command::Write { stamp_us: 9, step, batch: batch.clone() },
+            Command::Write { stamp_us: 9, step, batch: batch.clone() }.exact(),
+            Command::rewritten(8, step, &batch, Some(batch.clone()), None).exact(),
             Command::Write { stamp_us: 9, step, batch }.by_row(),
             Command::Stamp { stamp_us: 10 },
             Command::Rewind { stamp_us: 10 },
@@ -560,6 +601,16 @@ mod tests {
             if let Some(batch) = back.batch() {
                 assert_eq!(batch.bytes().as_ptr_range().end, bytes.as_ptr_range().end);
             }
+        }
+    }
+
+    #[test]
+    fn an_exact_write_differs_only_in_flag_8() {
+        for command in samples().into_iter().filter(Command::is_exact) {
+            let mut bytes = command.encode().to_vec();
+            bytes[2] -= 8;
+            let plain = Command::decode(&bytes.into()).unwrap();
+            assert!(!plain.is_exact() && plain.exact().encode() == command.encode());
         }
     }
 

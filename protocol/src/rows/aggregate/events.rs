@@ -118,7 +118,8 @@ impl RowBatch {
 
     fn vector(&self, feature: u16, ty: FeatureType) -> Vector<'_> {
         let values = self.values_of(feature);
-        Vector::decode(ty, (0..self.rows()).map(|row| values?.value(row)))
+        let vector = Vector::decode(ty, (0..self.rows()).map(|row| values?.value(row)));
+        if self.is_exact() { vector } else { vector.rounded().unwrap_or(vector) }
     }
 
     /// The additional rules for a group with aggregates.

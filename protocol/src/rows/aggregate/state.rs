@@ -6,14 +6,17 @@
 mod aligned;
 mod combine;
 mod ids;
+mod large_sums;
 mod marks;
 mod redact;
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::ids::IdCheck;
+use self::large_sums::LargeSums;
 use super::layout::{Accumulator, ENTRY_WORDS, Kind, MARK_WORDS, OLDEST_WORD, Operation, Section};
 use super::moments::Moments;
 use super::{EventBatch, Layout, Origin, ordinal};
@@ -29,12 +32,13 @@ type Word = [u8; 8];
 pub struct State<'a> {
     layout: &'a Layout,
     words: Vec<Word>,
+    large_sums: LargeSums,
 }
 
 impl<'a> State<'a> {
     /// The state of a key without events.
     pub fn new(layout: &'a Layout) -> Self {
-        let mut state = Self { layout, words: Vec::new() };
+        let mut state = Self { layout, words: Vec::new(), large_sums: LargeSums::default() };
         state.clear();
         state
     }
@@ -42,6 +46,7 @@ impl<'a> State<'a> {
     /// Forgets all events.
     pub fn clear(&mut self) {
         let sections = self.layout.sections.len();
+        self.large_sums = LargeSums::default();
         self.words.clear();
         self.words.resize(sections, (sections as i64).to_le_bytes());
     }
@@ -50,6 +55,7 @@ impl<'a> State<'a> {
     pub fn load(&mut self, length: usize, copy: impl FnOnce(&mut [u8])) -> bool {
         self.words.resize(length.div_ceil(8), [0; 8]);
         copy(&mut self.words.as_flattened_mut()[..length]);
+        self.large_sums = LargeSums::split_off(&mut self.words, self.layout.sections.len());
         let is_valid = length.is_multiple_of(8) && self.is_valid();
         if !is_valid {
             self.clear();
@@ -58,8 +64,8 @@ impl<'a> State<'a> {
     }
 
     /// The stored encoding. After [`Self::trim_ids`], it always fits a value.
-    pub fn bytes(&self) -> &[u8] {
-        self.words.as_flattened()
+    pub fn bytes(&self) -> Cow<'_, [u8]> {
+        self.large_sums.append_to(self.words.as_flattened())
     }
 
     /// Whether the state is known to hold an event at or before a time. Tiles cannot answer this for events in the same
@@ -108,7 +114,11 @@ impl<'a> State<'a> {
                     if expiry_us > now_us && accumulators.iter().any(|one| value(one.input).is_some()) {
                         let tiles = self.tiles_through(number, accumulators, expiry_us);
                         for (one, value) in accumulators.iter().filter_map(|one| Some((one, value(one.input)?))) {
-                            one.add(value, self.words[tiles.clone()].chunks_exact_mut(section.stride));
+                            let tiles = self.words[tiles.clone()].chunks_exact_mut(section.stride);
+                            match self.large_sums.may_need(*one, value) {
+                                true => self.large_sums.add((number, *one), value, tiles, events.batch),
+                                false => one.add(value, tiles),
+                            }
                         }
                     }
                     self.trim_tiles(number, now_us);
@@ -158,6 +168,7 @@ impl<'a> State<'a> {
                 accumulators.iter().for_each(|one| one.reset(&mut self.words[at..]));
             } else {
                 self.words.copy_within(at + stride..at + 2 * stride, at);
+                self.large_sums.copy_tile(number, int(self.words[at]), expiry_us);
             }
             self.words[at] = expiry_us.to_le_bytes();
         }
@@ -171,6 +182,7 @@ impl<'a> State<'a> {
             (&self.layout.sections[number], self.range(number));
         let mut first = start;
         while first < end && (int(self.words[first]) <= now_us || end - first > stride * count_max) {
+            self.large_sums.remove_tile(number, int(self.words[first]));
             first += stride;
         }
         self.resize(number, start..first, 0);

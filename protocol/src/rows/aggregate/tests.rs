@@ -4,7 +4,7 @@ use super::*;
 use crate::model::aggregate::SECOND_US;
 use crate::model::catalog::{FeatureGroup, OnExpired, Ttl};
 use crate::model::feature::Feature;
-use crate::rows::batch::RowBatchBuilder;
+use crate::rows::batch::{RowBatch, RowBatchBuilder};
 use crate::values::key::KeyType;
 use crate::values::types::FeatureType as T;
 use crate::values::value::Value;
@@ -29,10 +29,24 @@ fn layout(group: &FeatureGroup) -> Layout {
 
 /// Adds events, whose times are in seconds, at time 0.
 fn add(state: &mut State<'_>, group: &FeatureGroup, events: impl IntoIterator<Item = (i64, Value)>) {
+    add_batch(state, group, &batch(group, events));
+}
+
+/// The same by the rules of cluster version 25.
+fn add_exactly(state: &mut State<'_>, group: &FeatureGroup, events: impl IntoIterator<Item = (i64, Value)>) {
+    let mut batch = batch(group, events);
+    batch.make_exact();
+    add_batch(state, group, &batch);
+}
+
+fn batch(group: &FeatureGroup, events: impl IntoIterator<Item = (i64, Value)>) -> RowBatch {
     let mut builder = RowBatchBuilder::new(group, &[0]);
     events.into_iter().for_each(|(at, value)| builder.upsert(b"key", at * SECOND_US, 0, &[value]).unwrap());
-    let batch = builder.finish().unwrap();
-    let events = EventBatch::new(&layout(group), &batch);
+    builder.finish().unwrap()
+}
+
+fn add_batch(state: &mut State<'_>, group: &FeatureGroup, batch: &RowBatch) {
+    let events = EventBatch::new(&layout(group), batch);
     (0..batch.rows()).for_each(|row| state.add(&events, row, 0));
 }
 
@@ -84,7 +98,7 @@ fn options_are_stored_combined_and_redacted() {
     add(&mut other, &group, [(2, Value::Int(12))]);
     // The second time, it has only a duplicate.
     (0..2).for_each(|_| state.combine(&other, 0));
-    let words = |state: &State<'_>| Vec::from_iter((0..).map_while(words_of(state.bytes())));
+    let words = |state: &State<'_>| Vec::from_iter((0..).map_while(words_of(&state.bytes())));
     let [shift, mean, squares] = [10.0_f64, 2.0, 8.0].map(|number| number.to_bits() as i64);
     let hash = |id: i64| xxhash_rust::xxh3::xxh3_64(&id.to_le_bytes()) as i64;
     let list = [3_000_000, 14, 2_000_000, 12];
@@ -109,7 +123,7 @@ fn a_standard_deviation_does_not_depend_on_the_mean() {
     let [small, large] = [0, 1 << 50].map(|mean| {
         let mut state = State::new(&layout);
         add(&mut state, &group, (0..100).map(|n| (0, Value::Int(mean + n * n % 7))));
-        layout.values(&group.features, state.bytes(), 0).remove(0).unwrap()
+        layout.values(&group.features, &state.bytes(), 0).remove(0).unwrap()
     });
     assert_eq!(small, large);
 }
@@ -128,7 +142,7 @@ fn the_stored_format_does_not_change() {
         &[7_000_000, -3, 1_000_000, 5],
         &[8, 9, 10],
     ];
-    assert_eq!(Vec::from_iter((0..).map_while(words_of(state.bytes()))), sections.concat());
+    assert_eq!(Vec::from_iter((0..).map_while(words_of(&state.bytes()))), sections.concat());
     let last = aggregates_of(&group.features)[2].to_bytes();
     assert_eq!(last, [6, 1, 0, 1, 0, 0, 0, 135, 147, 3, 0, 0, 0, 0, 64, 75, 76, 0, 0, 0, 0, 0, 0]);
     assert_eq!(Origin::of_record("", 0, 1).encode(), 0x2d06_8005_38d3_94c2_0000_0000_0000_0001_u128.to_be_bytes());
@@ -147,9 +161,69 @@ fn a_sum_is_null_while_it_overflows() {
         let layout = layout(&group);
         let mut state = State::new(&layout);
         add(&mut state, &group, [0, 0, 5].map(|at| (at, value.clone())));
-        let sum = |at: i64| layout.values(&group.features, state.bytes(), at * SECOND_US).remove(0);
+        let sum = |at: i64| layout.values(&group.features, &state.bytes(), at * SECOND_US).remove(0);
         assert_eq!((sum(64), Value::decode(ty, &sum(65).unwrap())), (None, Ok(value)));
     }
+}
+
+#[test]
+fn a_sum_returns_from_an_overflow_in_any_order_of_exact_batches() {
+    let float: fn(i64) -> Value = |units| Value::Float64(units as f64 * 2_f64.powi(1_023));
+    let decimal: fn(i64) -> Value = |units| Value::Decimal128(i128::from(units) * (10_i128.pow(38) - 1));
+    let events = [(20, 1), (20, 1), (30, 1), (10, 1), (0, -1), (30, -1), (20, -1)];
+    for (ty, value) in [(T::Float64, float), (T::Decimal128 { scale: 0 }, decimal)] {
+        let group = group(ty, &[Function::Sum]);
+        let layout = layout(&group);
+        for first in 0..events.len() {
+            let (mut state, mut added) = (State::new(&layout), Vec::new());
+            for &(at, units) in events.iter().cycle().skip(first).take(events.len()) {
+                add_exactly(&mut state, &group, [(at, value(units))]);
+                added.push((at, units));
+                let stored = state.bytes().into_owned();
+                assert!(state.load(stored.len(), |to| to.copy_from_slice(&stored)));
+                for start in [0, 10, 20, 30] {
+                    let units: i64 = added.iter().filter(|(at, _)| *at >= start).map(|(_, units)| units).sum();
+                    let sum = layout.values(&group.features, &stored, (60 + start) * SECOND_US).remove(0);
+                    let sum = sum.map(|bytes| Value::decode(ty, &bytes).unwrap());
+                    assert_eq!(sum, (units.abs() <= 1).then(|| value(units)), "{ty} from {start} of {added:?}");
+                }
+            }
+        }
+
+        let [mut up, mut down, mut earlier] = [(); 3].map(|()| State::new(&layout));
+        add_exactly(&mut up, &group, [(0, value(1)), (0, value(1)), (0, value(1))]);
+        add_exactly(&mut down, &group, [(5, value(-1)), (5, value(-1))]);
+        up.combine(&down, 0);
+        add(&mut earlier, &group, [1, 1, -1].map(|units| (0, value(units))));
+        let sum = |state: &State<'_>| layout.values(&group.features, &state.bytes(), 0).remove(0);
+        assert_eq!((Value::decode(ty, &sum(&up).unwrap()), sum(&earlier)), (Ok(value(1)), None));
+    }
+}
+
+#[test]
+fn the_record_of_a_large_sum_follows_the_marks() {
+    let group = group(T::Decimal128 { scale: 0 }, &[Function::Sum]);
+    let layout = layout(&group);
+    let mut state = State::new(&layout);
+    add_exactly(&mut state, &group, [0; 4].map(|at| (at, Value::Decimal128((1 << 126) + 1))));
+    state.advance(Origin { stream: 7, offset: 8 }, 9);
+    let (tile, mark, record) = ([65_000_000, 0, i64::MIN], [7, 8, 9], [0, 65_000_000, 1, 1, 4, 0]);
+    let words = Vec::from_iter((0..).map_while(words_of(&state.bytes())));
+    assert_eq!(words, [&[4][..], &tile, &mark, &record, &[1]].concat());
+}
+
+#[test]
+fn only_an_exact_batch_is_filtered_by_the_digits_of_its_decimals() {
+    let mut group = group(T::Decimal128 { scale: 18 }, &[Function::Count]);
+    group.features[2] =
+        state_feature(&[Aggregate { filter: Some("value > 100".into()), ..aggregates_of(&group.features).remove(0) }]);
+    let layout = layout(&group);
+    let [mut exact, mut earlier] = [(); 2].map(|()| State::new(&layout));
+    let events = [-1, 0, 1].map(|offset| (0, Value::Decimal128(10_i128.pow(20) + offset)));
+    add_exactly(&mut exact, &group, events.clone());
+    add(&mut earlier, &group, events);
+    let count = |state: State<'_>| layout.values(&group.features, &state.bytes(), 0).remove(0).unwrap()[0];
+    assert_eq!([exact, earlier].map(count), [1, 0]);
 }
 
 #[test]
@@ -166,7 +240,7 @@ fn sums_that_overflow_in_opposite_directions_combine_to_the_same_bits_on_every_p
     assert!(has_nan(&state));
     add(&mut state, &group, [(2, Value::Float64(1.0))]);
     assert!(has_nan(&state));
-    assert_eq!(layout.values(&group.features, state.bytes(), 0), [None]);
+    assert_eq!(layout.values(&group.features, &state.bytes(), 0), [None]);
 }
 
 #[test]
@@ -178,7 +252,7 @@ fn the_state_reaches_its_bound_and_stays_there() {
     assert!((0..600).all(|stream| state.advance(Origin { stream, offset: 0 }, stream as i64)));
     assert_eq!(state.bytes().len(), layout.bytes_max() + MARKS_MAX * Layout::MARK_BYTES);
     assert!((600 - MARKS_MAX as u64..600).all(|stream| !state.advance(Origin { stream, offset: 0 }, 0)));
-    assert_eq!(layout.check_state(&group.features, state.bytes()), Ok(()));
+    assert_eq!(layout.check_state(&group.features, &state.bytes()), Ok(()));
 }
 
 #[test]
@@ -210,7 +284,7 @@ proptest! {
         layout.values(&group.features, &bytes, now_us);
         state.load(bytes.len(), |to| to.copy_from_slice(&bytes));
         add(&mut state, &group, events);
-        prop_assert!(State::new(&layout).load(state.bytes().len(), |to| to.copy_from_slice(state.bytes())));
+        prop_assert!(State::new(&layout).load(state.bytes().len(), |to| to.copy_from_slice(&state.bytes())));
     }
 }
 
@@ -228,7 +302,7 @@ fn a_damaged_definition_is_refused_or_usable() {
         let layout = layout(&group);
         let mut state = State::new(&layout);
         add(&mut state, &group, [(0, Value::Int(1))]);
-        assert_eq!(layout.check_state(&group.features, state.bytes()), Ok(()), "{byte} at {at}");
+        assert_eq!(layout.check_state(&group.features, &state.bytes()), Ok(()), "{byte} at {at}");
         usable += usize::from(group != intact);
     }
     assert!(refused > 0 && usable > 0, "{refused} refused, {usable} usable");
@@ -242,11 +316,11 @@ fn a_redacted_state_has_the_kept_aggregates_and_no_other_values() {
     for kept in 0..64 {
         let (mut state, mut features) = (State::new(&layout), complete.features.clone());
         add(&mut state, &complete, [(1, Value::Int(700)), (31, Value::Int(900))]);
-        let before = layout.values(&complete.features, state.bytes(), 0);
+        let before = layout.values(&complete.features, &state.bytes(), 0);
         (0..6).for_each(|at| features[1 + at].dropped = kept >> at & 1 == 0);
         state.redact(&features);
-        assert_eq!(layout.check_state(&complete.features, state.bytes()), Ok(()));
-        let after = layout.values(&complete.features, state.bytes(), 0);
+        assert_eq!(layout.check_state(&complete.features, &state.bytes()), Ok(()));
+        let after = layout.values(&complete.features, &state.bytes(), 0);
         // `min` and `max` share the count.
         let visible = kept | i32::from(kept & 0b1100 != 0);
         (0..6).for_each(|at| assert_eq!(after[at] == before[at], visible >> at & 1 == 1, "{kept:06b} {at}"));

@@ -105,7 +105,7 @@ pub(crate) fn redact(rows: StoredRows, group: &FeatureGroup) -> Result<StoredRow
         if let Cell::Value(bytes) = &mut row.values[last].cell {
             state.load(bytes.len(), |to| to.copy_from_slice(bytes));
             state.redact(&group.features);
-            *bytes = state.bytes().to_vec().into();
+            *bytes = state.bytes().into_owned().into();
         }
         row.encode(rows.layout(), &mut out);
     }

@@ -12,7 +12,7 @@ use stoa_protocol::codec::Wire;
 use stoa_protocol::frame::{FrameHeader, FramedBody};
 use stoa_protocol::message::{SessionSequence, WriteAnswer, WriteRequest};
 use stoa_protocol::repartition::Repartition;
-use stoa_protocol::versions::{GENERATIONS_VERSION, RECOVERY_VERSION};
+use stoa_protocol::versions::{EXACT_VERSION, GENERATIONS_VERSION, RECOVERY_VERSION};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion, PartitionId, RowBatch, RowOp};
 use stoa_raft::metadata::ClusterMetadata;
 use stoa_store::Command;
@@ -190,6 +190,9 @@ impl Writes {
                 let sent = sent.as_deref().unwrap_or(kept);
                 command = Command::rewritten(stamp.us, request.step, sent, Some(kept.clone()), Some(copy));
             }
+        }
+        if group.has_aggregates() && state.cluster_version >= EXACT_VERSION {
+            command = command.exact();
         }
 
         // 6. Propose the command. Before acknowledging, handle any fence or change of generations logged meanwhile.

@@ -119,7 +119,7 @@ fn clear_erased_state(row: &mut StoredRow<'_>, layout: &Layout, cutoff_us: i64) 
     let mut state = State::new(layout);
     if state.load(bytes.len(), |to| to.copy_from_slice(bytes)) && state.has_event_until(cutoff_us) {
         state.clear();
-        *bytes = state.bytes().to_vec().into();
+        *bytes = state.bytes().into_owned().into();
     }
 }
 

@@ -15,6 +15,7 @@ use stoa_protocol::generation::{COPY_SCHEMA, Cause, FILL_SCHEMA};
 use stoa_protocol::source_shape::Explode;
 use stoa_protocol::source_status::SOURCE_PARTITIONS_MAX;
 use stoa_protocol::streams::SourceStreams;
+use stoa_protocol::versions::EXACT_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, MapVersion, RowBatch};
 use stoa_raft::metadata::ClusterMetadata;
 use stoa_store::Command;
@@ -87,6 +88,7 @@ impl Writes {
             match self.copy_for_successor(hosted, &state, &batch, deadline).await? {
                 Some((_, batch)) if Some(batch.group()) != write.copied_to => {
                     let command = Command::Write { stamp_us: self.clock.stamp(hosted).us, step: None, batch };
+                    let command = if state.cluster_version >= EXACT_VERSION { command.exact() } else { command };
                     self.table.commit(hosted, command, deadline).await
                 }
                 _ => Ok(()),

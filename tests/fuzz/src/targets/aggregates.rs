@@ -27,7 +27,8 @@ pub fn run(data: &[u8]) {
 
     let mut batch = RowBatchBuilder::new(&group, &Vec::from_iter(0..sample::TYPES.len() as u16));
     batch.upsert(b"key", event_us, 0, &sample::TYPES.map(|ty| sample::value(ty, 7))).expect("they are of their types");
-    let batch = batch.finish().expect("it has a row");
+    let mut batch = batch.finish().expect("it has a row");
+    batch.make_exact();
     let mut state = State::new(&layout);
     let is_loaded = state.load(stored.len(), |to| to.copy_from_slice(stored));
     let was_valid = layout.check_state(&group.features, stored).is_ok();
@@ -35,7 +36,7 @@ pub fn run(data: &[u8]) {
     state.check_id(&events, 0, now_us);
     state.add(&events, 0, now_us);
     state.trim_ids(now_us);
-    assert!(layout.check_state(&group.features, state.bytes()).is_ok() || (is_loaded && !was_valid));
+    assert!(layout.check_state(&group.features, &state.bytes()).is_ok() || (is_loaded && !was_valid));
     layout.values(&group.features, stored, now_us);
     state.has_event_until(event_us);
     state.redact(&group.features);

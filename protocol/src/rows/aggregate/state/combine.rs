@@ -45,7 +45,9 @@ impl State<'_> {
                 // Their oldest tile that is not older than ours covers all their events from this hop on.
                 while theirs.next_if(|their| int(their[0]) < int(tile[0])).is_some() {}
                 let Some(their) = theirs.peek() else { break };
-                accumulators.iter().for_each(|one| one.combine(tile, their));
+                for one in accumulators {
+                    self.large_sums.combine((number, *one), tile, (&other.large_sums, their));
+                }
             }
             self.trim_tiles(number, now_us);
         }
@@ -53,7 +55,7 @@ impl State<'_> {
 }
 
 impl Accumulator {
-    fn combine(self, tile: &mut [Word], their_tile: &[Word]) {
+    pub(super) fn combine(self, tile: &mut [Word], their_tile: &[Word]) {
         if self.operation == Operation::Moments {
             return Moments::load(&their_tile[self.words()]).add_to(&mut tile[self.words()]);
         }

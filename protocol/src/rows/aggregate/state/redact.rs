@@ -1,6 +1,6 @@
 //! Removes from a key's state what a cluster with a partial grant may not see.
 
-use super::{Kind, OLDEST_WORD, Operation, State};
+use super::{Kind, LargeSums, OLDEST_WORD, Operation, State};
 use crate::model::feature::Feature;
 
 impl State<'_> {
@@ -10,6 +10,7 @@ impl State<'_> {
         let layout = self.layout;
         let results = &features[usize::from(layout.feature) - layout.outputs.len()..];
         let kept = layout.outputs.iter().zip(results).filter(|(_, result)| !result.dropped).map(|(output, _)| output);
+        self.large_sums = LargeSums::default();
         self.words.truncate(self.range(layout.sections.len()).start);
         for (number, section) in layout.sections.iter().enumerate() {
             let (readers, range) = (kept.clone().filter(|output| output.section == number), self.range(number));

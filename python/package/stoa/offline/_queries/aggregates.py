@@ -68,6 +68,8 @@ def events_of(
         columns += [f"{value} AS _input_{position}", f"{field} AS _field_{position}"]
         summand = decimals.unscaled(value) if "Decimal" in kind else value
         columns.append(f"{summand} AS _summand_{position}")
+        if kind.startswith(("Int", "Decimal")) and any("_exact_" in (one.filter_sql or "") for one in aggregates):
+            columns.append(f"{decimals.sortable(summand, decimals.scale_of(kind) or 0)} AS _exact_{position}")
     values = [f"_input_{position}" for position in sorted({at for one in aggregates for at in one.aligned})]
     for one in aggregates:
         counts = " AND ".join([f"({one.filter_sql or 'TRUE'})", *(f"_input_{at} IS NOT NULL" for at in one.aligned)])
@@ -238,7 +240,12 @@ class _Window:
         if kind.startswith("Int"):
             total = f"try_cast(coalesce({value}, 0) AS BIGINT)"
             return {value: f"CAST({value} AS DECIMAL(38, 0))"}, total, f"CAST({value} AS DOUBLE)"
-        return {value: value}, _finite(f"coalesce({value}, 0)"), value
+        if kind == "Float32":
+            return {value: value}, _finite(f"coalesce({value}, 0)"), value
+        # A partial sum can overflow although the total fits. As online, the terms are then added at a smaller scale.
+        divided, divisor = f"_divided_{one.position}", f"{2.0**64:.17e}"
+        total = f"coalesce({_finite(value)}, {divided} * {divisor})"
+        return {value: value, divided: f"{value} / {divisor}"}, _finite(f"coalesce({total}, 0)"), total
 
     def _type_of(self, one: AggregateSpec) -> str:
         return self._spec.features[one.of or 0].type

@@ -1,4 +1,4 @@
-"""Sums of decimals, as SQL for any `Engine`. As online, they are computed from unscaled integers.
+"""Sums and comparisons of decimals, as SQL for any `Engine`. As online, they are computed from unscaled integers.
 
 An engine fails or drops terms when a partial sum exceeds 38 digits. Each integer is therefore split into a high part
 and its low 25 digits, which are summed separately and cannot overflow for up to 10^12 events.
@@ -18,6 +18,12 @@ def scale_of(kind: str) -> int | None:
 def unscaled(decimal: str) -> str:
     """The digits of a decimal as an integer. Spark can print it with an exponent, but keeps the same digits."""
     return f"CAST(replace(split_part(CAST({decimal} AS STRING), 'E', 1), '.', '') AS DECIMAL(38, 0))"
+
+
+def sortable(integer: str, scale: int) -> str:
+    """An unscaled number as the text that `Filter::exact_sql` in protocol/src/expression/filter.rs compares."""
+    digits = f"rpad(lpad(replace(CAST({integer} AS STRING), '-', ''), {39 + scale}, '0'), 77, '0')"
+    return f"CASE WHEN {integer} < 0 THEN '-' || translate({digits}, '0123456789', '9876543210') ELSE {digits} END"
 
 
 def split(integer: str) -> tuple[str, str]:

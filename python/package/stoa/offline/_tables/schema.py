@@ -25,6 +25,8 @@ LOG_ENTITY = "stoa_log_row"
 # Longer than the range of event times, and small enough to subtract from one.
 _LIFETIME_US = 1 << 61
 
+_EXACT_SQL = "aggregates_exact_sql"
+
 Source = Literal["stream", "baseline", "backfill"]
 
 _DETAILS = [
@@ -83,7 +85,7 @@ class AggregateSpec:
     window_us: int
     hop_us: int
     filter_sql: str | None
-    """See `Filter::sql` in protocol/src/expression/filter.rs."""
+    """See `Filter::sql` and `Filter::exact_sql` in protocol/src/expression/filter.rs."""
     inputs: list[int]
     """The positions of the features that it depends on."""
     among: int | None = None
@@ -115,6 +117,8 @@ class GroupSpec:
         self.late_horizon_us: int = definition["late_horizon_us"]
         self.features = _features_of(definition["features"])
         self.aggregates = {one["position"]: AggregateSpec(**one) for one in definition.get("aggregates", ())}
+        for position, sql in definition.get(_EXACT_SQL, {}).items():
+            self.aggregates[int(position)] = replace(self.aggregates[int(position)], filter_sql=sql)
         self.span_us: int = max((one.span_us for one in self.aggregates.values()), default=0)
         """The greatest age at which an event counts in an aggregate."""
         self.has_lifetime = self.span_us == _LIFETIME_US
@@ -181,7 +185,9 @@ def portable(definition: Mapping[str, Any]) -> dict[str, Any]:
         {name: value for name, value in one.items() if value or name not in ("among", "aligned")}
         for one in definition.get("aggregates", ())
     ]
-    stored = {name: value for name, value in definition.items() if name != "logged_columns"}
+    stored = {name: value for name, value in definition.items() if name not in ("logged_columns", _EXACT_SQL)}
+    if exact_sql := definition.get(_EXACT_SQL):
+        stored[_EXACT_SQL] = exact_sql
     if logged := definition.get("logged_columns"):
         stored["logged_columns"] = [list(column) for column in logged]
     return {**stored, "aggregates": aggregates} if aggregates else stored

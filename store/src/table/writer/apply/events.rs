@@ -149,7 +149,7 @@ impl TableWriter {
             return false;
         }
         state.trim_ids(incoming.time_us);
-        self.next_state = Some(self.put_value(ctx, loc.dictionary, state.bytes()));
+        self.next_state = Some(self.put_value(ctx, loc.dictionary, &state.bytes()));
         // All events of a batch supply the same fields, so the newest one supersedes the others.
         let outcome = newest.map(|(_, row)| self.apply_row(ctx, table, incoming, (row, hash)));
         if matches!(outcome, None | Some(RowOutcome::Older)) && found.is_some() {
