@@ -71,6 +71,7 @@ struct NetState {
     withheld: Option<(ReplicaId, PartitionId)>,
     lost_success: Option<u16>,
     seen: BTreeSet<(Channel, u16)>,
+    sent: BTreeMap<(u64, u16), usize>,
 }
 
 impl NetState {
@@ -103,6 +104,11 @@ impl Net {
     /// Silently drops all traffic between two nodes.
     pub(super) fn cut(&self, one: u64, other: u64) {
         self.lock().cut.extend([(one, other), (other, one)]);
+    }
+
+    /// Undoes [`cut`](Self::cut).
+    pub(super) fn cut_nothing_more(&self) {
+        self.lock().cut.clear();
     }
 
     /// Loses all requests of a kind that a node sends.
@@ -149,6 +155,11 @@ impl Net {
         self.lock().lost_success.take_if(|kind| decode_frame(response).is_ok_and(|(of, _)| of.kind == *kind)).is_some()
     }
 
+    /// The number of requests of a kind that a node has sent.
+    pub(super) fn sent_by(&self, from: u64, kind: Kind) -> usize {
+        self.lock().sent.get(&(from, kind as u16)).copied().unwrap_or(0)
+    }
+
     /// The channels over which requests of a kind went.
     pub(super) fn channels_of(&self, kind: Kind) -> BTreeSet<Channel> {
         self.lock().seen.iter().filter(|(_, seen)| *seen == kind as u16).map(|(channel, _)| *channel).collect()
@@ -193,6 +204,7 @@ impl MemoryTransport {
         let mut net = self.net.lock();
         let (kind, body) = decode_frame(request).map(|(header, body)| (header.kind, body)).unwrap_or_default();
         net.seen.insert((channel, kind));
+        *net.sent.entry((self.me, kind)).or_default() += 1;
         let Some(node) = net.nodes.get(&to.addr).and_then(Weak::upgrade) else { return Route::Nobody };
         let id = node.info().id.0;
         if net.cut.contains(&(self.me, id)) || net.dropped.contains(&(self.me, kind)) {

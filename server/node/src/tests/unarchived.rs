@@ -1,5 +1,8 @@
 //! The rows of an offline-only feature group, which no archiver takes.
 
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
 use stoa_client::{After, ChangesError, ScanError, WriterOptions};
 use stoa_definitions::{Changes, Delete, parse_extended};
 use stoa_protocol::change_stream::{ChangesAnswer, ChangesRequest, PartitionChanges};
@@ -13,6 +16,8 @@ use crate::context::BLOCKING_CHANNEL;
 
 const GROUP: &str = "shop/row@1";
 const ROWS: usize = 5;
+/// The value of every row.
+const NUMBER: i64 = 0x1122_3344_5566_7788;
 
 async fn with_unarchived_rows() -> (Cluster, TestClient) {
     let cluster = Cluster::formed(1, 3).await;
@@ -24,7 +29,7 @@ async fn with_unarchived_rows() -> (Cluster, TestClient) {
     let group = client.group(GROUP).await.unwrap();
     let writer = group.writer(&["number"], WriterOptions { deadline: LIMIT, ..WriterOptions::default() }).unwrap();
     for id in 0..ROWS as i64 {
-        write(&writer, &client, id, 1, vec![Value::Int(id)]).await;
+        write(&writer, &client, id, 1, vec![Value::Int(NUMBER)]).await;
     }
     (cluster, client)
 }
@@ -44,19 +49,38 @@ async fn compact(cluster: &Cluster) {
     }
 }
 
-/// The number of rows that one node serves, from the start of the history up to its first gap.
-async fn rows_on(cluster: &Cluster, node: u64) -> usize {
-    let (asker, state) = (cluster.node(2), cluster.node(2).state());
+/// Changes a bit of a row in each file of a directory that has one, and returns those files.
+fn corrupt(dir: &Path, prefix: &str) -> Vec<PathBuf> {
+    let files = dir.read_dir().unwrap().map(|entry| entry.unwrap());
+    let files = files.filter(|file| file.file_name().to_str().unwrap().starts_with(prefix)).map(|file| file.path());
+    let change = |path: &PathBuf| {
+        let bytes = std::fs::read(path).unwrap_or_default();
+        let Some(at) = bytes.windows(8).position(|word| word == NUMBER.to_le_bytes()) else { return false };
+        std::fs::File::options().write(true).open(path).unwrap().write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
+        true
+    };
+    files.filter(change).collect()
+}
+
+/// What one node answers to another, after an index or else from the start of the history.
+async fn changes(cluster: &Cluster, (asker, node): (u64, u64), after: Option<LogIndex>) -> PartitionChanges {
+    let (asker, state) = (cluster.node(asker), cluster.node(asker).state());
     let group = state.followers[0].group;
     let start = state.log_marks().start_of(group).unwrap().ranges[0];
-    let (mut after, mut rows) = (start.index, 0);
+    let after = vec![(start.partition, after.or(Some(start.index)))];
+    let request = ChangesRequest { group, incarnation: 0, wait_ms: 0, after };
+    let response = asker.services.ctx.call(NodeId(node), BLOCKING_CHANNEL, Kind::Changes, &request, LIMIT).await;
+    ChangesAnswer::from_bytes(&response.unwrap()).unwrap().partitions.remove(0)
+}
+
+/// The number of rows that one node serves, from the start of the history up to its first gap.
+async fn rows_on(cluster: &Cluster, node: u64) -> usize {
+    let (mut after, mut rows) = (None, 0);
     loop {
-        let request = ChangesRequest { group, incarnation: 0, wait_ms: 0, after: vec![(start.partition, Some(after))] };
-        let response = asker.services.ctx.call(NodeId(node), BLOCKING_CHANNEL, Kind::Changes, &request, LIMIT).await;
-        match ChangesAnswer::from_bytes(&response.unwrap()).unwrap().partitions.remove(0) {
-            PartitionChanges::Found(range) if range.through > after => {
+        match changes(cluster, (2, node), after).await {
+            PartitionChanges::Found(range) if Some(range.through) > after => {
                 rows += range.batches.iter().map(|batch| batch.rows.rows()).sum::<usize>();
-                after = range.through;
+                after = Some(range.through);
             }
             _ => return rows,
         }
@@ -83,6 +107,54 @@ async fn a_move_ends_only_once_the_new_replica_has_the_rows() {
     cluster.start(4).await;
     until("the old replica is gone", || cluster.node(1).services.replicas.table.hosted(partition.id).is_none()).await;
     assert_eq!(rows_on(&cluster, 4).await, ROWS);
+}
+
+#[tokio::test]
+async fn a_move_waits_for_its_outgoing_replica_if_the_other_spools_are_corrupt() {
+    let (mut cluster, client) = with_unarchived_rows().await;
+    compact(&cluster).await;
+    let partition = client.map().sets[0].partitions[0].clone();
+    let hosted = |cluster: &Cluster, node| cluster.node(node).services.replicas.table.hosted(partition.id);
+    let metadata_leader = cluster.metadata_leader().await.info().id.0;
+    let leads = |node: u64| node == metadata_leader || hosted(&cluster, node).unwrap().replica.is_leader();
+    let holder = (1..=3).find(|node| !leads(*node)).unwrap();
+    for node in (1..=3).filter(|node| *node != holder) {
+        cluster.net.lose(node, Kind::Changes);
+        assert_eq!(corrupt(&cluster.dir(node), "spool-").len(), 1);
+        // A gap in the first answer would also cover the files after the corrupt one.
+        assert!(matches!(changes(&cluster, (holder, node), None).await, PartitionChanges::Unavailable));
+        assert!(matches!(changes(&cluster, (holder, node), None).await, PartitionChanges::Gone(_)));
+    }
+
+    let new = holder + 3;
+    cluster.start(new).await;
+    until("the new node has joined", || client.map().node(NodeId(new)).is_some()).await;
+    cluster.net.cut(new, holder);
+    let replica = partition.replicas.iter().find(|replica| replica.node == NodeId(holder)).unwrap().id;
+    client.replace_replica(ReplaceReplica { partition: partition.id, replica, to: NodeId(new) }, LIMIT).await.unwrap();
+    let has_asked_again = || cluster.net.sent_by(new, Kind::Changes) > 4;
+    until("it has found the gap", || has_asked_again() || hosted(&cluster, holder).is_none()).await;
+    cluster.net.cut_nothing_more();
+    until("the old replica is gone", || hosted(&cluster, holder).is_none()).await;
+    cluster.net.lose_nothing_more();
+    assert_eq!(rows_on(&cluster, new).await, ROWS);
+}
+
+#[tokio::test]
+async fn a_stopped_archiver_does_not_keep_a_damaged_segment() {
+    let (mut cluster, _client) = with_unarchived_rows().await;
+    let applied = |node| cluster.node(node).services.replicas.table.all_hosted()[0].view.reader().applied();
+    until("all replicas have the rows", || applied(1) == applied(2) && applied(2) == applied(3)).await;
+    let (dir, mut damaged) = (cluster.dir(1).join("wal"), Vec::new());
+    until("the log has a row", || {
+        damaged = corrupt(&dir, "");
+        !damaged.is_empty()
+    })
+    .await;
+    cluster.node(1).services.ctx.env.wal.rewrite().await.unwrap();
+    until("the segment is deleted", || !damaged[0].exists()).await;
+    assert_eq!(cluster.node(1).services.ctx.env.wal.stats().segments_damaged, 1);
+    assert_eq!(rows_on(&cluster, 1).await, ROWS);
 }
 
 #[tokio::test]

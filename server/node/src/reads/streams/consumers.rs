@@ -164,6 +164,10 @@ impl ChangeStreams {
         let bytes_max = bytes_max + allowance(&retention, bytes_max);
         trim(&mut preferred, bytes_max, &Retention::new());
         trim(&mut retention, bytes_max, &preferred);
+        // A damaged segment stops all cleaning until its entries are purged. Consumers find them on other replicas.
+        for (partition, last) in self.ctx.env.wal.stats().to_purge {
+            retention.entry(PartitionId(partition)).and_modify(|(_, after)| *after = LogIndex(last).max(*after));
+        }
         let retained_after = |partition| retention.get(&partition).map(|(_, after)| *after);
         let unsaved = self.spool_before(retained_after).await;
         // Rows that are only in the log stay there, unless the node needs all of its space.

@@ -7,6 +7,9 @@
 //!    After a crash, the files show what is left.
 //! 3. It accepts the transfer. Until then it has not caught up, so no move or rebuild can remove another replica.
 //!
+//! A range that the leader lacks is usually archived. But the replica that a move removes may have the only copy, so the
+//! range counts as absent only once that has answered too, or has failed for [`OUTGOING_TIMEOUT`].
+//!
 //! A periodic check also copies what is missing before the log's first entry. That repairs a corrupt file, and a snapshot
 //! that was installed by an earlier release or before the node knew the feature group.
 
@@ -17,7 +20,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use stoa_env::Channel;
+use stoa_env::{BootTime, Channel};
 use stoa_protocol::change_stream::{ChangesAnswer, ChangesRequest, LogRange, PartitionChanges};
 use stoa_protocol::message::{Caller, Kind, encode_request};
 use stoa_protocol::{FeatureGroup, LogIndex, NodeId, PartitionId, ViewId, Wire};
@@ -38,6 +41,8 @@ const COPIES_MAX: usize = 4;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Only nodes that answer a ping are asked, so that a lost one does not delay its own repair.
 const PING_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long a move waits for an answer from its outgoing replica. That may be lost or halted, so the wait must end.
+const OUTGOING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// This node's state for copying unarchived rows.
 #[derive(Default)]
@@ -47,7 +52,13 @@ pub(super) struct Transfers {
     has_refused: tokio::sync::Notify,
     /// The ranges that no other replica has, usually because they are archived.
     absent: Mutex<BTreeMap<Stream, Vec<Absent>>>,
+    failures: Mutex<Failures>,
 }
+
+/// The first and the last failure of each node since its last answer. All partitions share them, so that the moves away
+/// from a lost node wait once.
+#[derive(Default)]
+struct Failures(BTreeMap<NodeId, (BootTime, BootTime)>);
 
 /// How far a spool must reach.
 #[derive(Debug, Clone, Copy)]
@@ -78,6 +89,8 @@ struct Wanted {
     leader: Option<NodeId>,
     /// The other nodes with a replica, starting with `leader`.
     nodes: Vec<NodeId>,
+    /// The node whose replica this one replaces, if that is another node.
+    outgoing: Option<NodeId>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -140,7 +153,10 @@ impl ChangeStreams {
                     let (stream, span) = (stream_of(&state, group, partition), Span { after, through });
                     if self.first_hole(stream, span).is_some() {
                         let nodes = self.other_nodes(&state, partition, leader);
-                        missing.push(Wanted { group: group.clone(), stream, span, leader, nodes });
+                        let moves = state.moves.iter().filter(|of| of.partition == partition);
+                        let own = moves.filter(|of| of.to.node == self.ctx.info.id);
+                        let outgoing = own.map(|of| of.from.node).find(|node| nodes.contains(node));
+                        missing.push(Wanted { group: group.clone(), stream, span, leader, nodes, outgoing });
                     }
                 }
             }
@@ -218,6 +234,7 @@ impl ChangeStreams {
         for &node in wanted.nodes.iter().filter(|node| Some(**node) == wanted.leader || !silent.contains(node)) {
             match self.request_changes(node, wanted, hole.after).await {
                 Ok(PartitionChanges::Found(range)) if range.through > hole.after => {
+                    lock(&self.transfers.failures).0.remove(&node);
                     return self.save_copy(wanted, hole, range).await;
                 }
                 Ok(PartitionChanges::Gone(begin)) if begin > hole.after => _ = begins.insert(node, begin),
@@ -225,8 +242,12 @@ impl ChangeStreams {
                 Err(error) => _ = failure.get_or_insert(error.into()),
             }
         }
-        let has_leader_answered = wanted.leader.is_none_or(|leader| begins.contains_key(&leader));
-        let Some(&through) = begins.values().min().filter(|_| has_leader_answered) else {
+        let mut failures = lock(&self.transfers.failures);
+        failures.0.retain(|node, _| !begins.contains_key(node));
+        let is_settled = wanted.leader.is_none_or(|leader| begins.contains_key(&leader))
+            && wanted.outgoing.is_none_or(|node| begins.contains_key(&node) || failures.add(node, self.ctx.now()));
+        drop(failures);
+        let Some(&through) = begins.values().min().filter(|_| is_settled) else {
             return Err(failure.unwrap_or(CopyError::Unavailable));
         };
         let absent = Absent { span: Span { after: hole.after, through }, is_final: begins.len() == wanted.nodes.len() };
@@ -268,6 +289,16 @@ impl ChangeStreams {
     }
 }
 
+impl Failures {
+    /// Returns whether the node has now failed for [`OUTGOING_TIMEOUT`]. A failure after a long pause counts as the first.
+    fn add(&mut self, node: NodeId, now: BootTime) -> bool {
+        let recent = self.0.get(&node).filter(|(_, last)| now.since(*last) < 3 * OUTGOING_TIMEOUT);
+        let first = recent.map_or(now, |(first, _)| *first);
+        self.0.insert(node, (first, now));
+        now.since(first) >= OUTGOING_TIMEOUT
+    }
+}
+
 impl Span {
     /// Its first part that none of the spans covers.
     fn first_outside(self, mut covered: Vec<Self>) -> Option<Self> {
@@ -287,6 +318,13 @@ impl Span {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_is_given_up_only_after_failing_for_some_time() {
+        let mut failures = Failures::default();
+        let mut fails_at = |seconds| failures.add(NodeId(1), BootTime(0).plus(Duration::from_secs(seconds)));
+        assert_eq!([0, 19, 20, 70, 200, 220].map(&mut fails_at), [false, false, true, true, false, true]);
+    }
 
     #[test]
     fn the_first_hole_ends_at_the_next_covered_span_or_at_the_target() {
