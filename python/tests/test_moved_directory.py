@@ -10,7 +10,7 @@ import pytest
 
 import stoa
 from stoa._program import PROGRAM
-from support import command, local_cluster
+from support import command, local_cluster, variables
 
 pytestmark = pytest.mark.full
 
@@ -69,8 +69,10 @@ def exports(receipt):
     return [one["path"] for one in receipt.remaining["exports"]]
 
 
-def run(*arguments):
-    return subprocess.run([PROGRAM, *arguments], stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120)
+def run(*arguments, env=None):
+    return subprocess.run(
+        [PROGRAM, *arguments], stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120, env=env
+    )
 
 
 @with_each_marker
@@ -107,6 +109,16 @@ def test_a_copy_changes_nothing_of_its_original(here, marker):
         with local_cluster(original / "stoa-data") as first:
             assert prices(first) == [PRICES] * 4
             first.forget("item", [1])
+            command(client, "backup", str(here / "later"))
+            for own, other in (client, "shared"), (first, "later"):
+                refusal = run("backup", here / other, env=variables(own))
+                assert "another copy of this cluster's directory" in refusal.stderr, refusal
+
+        # This backup names the original's history, which now has the erasure of item 1.
+        command(client, "restore", str(second / "backups"), "--overwrite")
+        assert client.view(VIEW).get([1, 2], max_age=0, timeout=60).to_dict()["price"] == [1.0, None]
+        assert [one.location.startswith(str(second)) for one in client.training_sets()] == [True]
+        command(client, "backup", str(second / "backups"))
 
     # A full restart applies the erasures in the external record.
     with local_cluster(second / "stoa-data") as client:

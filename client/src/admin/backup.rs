@@ -8,9 +8,12 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use stoa_env::Transport;
 use stoa_protocol::added_operations::{
-    AddBackupDestination, BackupExtended, ListBackupDestinations, ListRevocations, MergeRevocations,
+    AddBackupDestination, BackupExtended, GetDirectoryChanges, ListBackupDestinations, ListRevocations,
+    MergeRevocations,
 };
-use stoa_protocol::backup::{BackupCommand, BackupDestinations, CatalogExport, ExportRequest, RestoreRows};
+use stoa_protocol::backup::{
+    BackupCommand, BackupDestinations, CatalogExport, DirectoryChanges, ExportRequest, RestoreRows,
+};
 use stoa_protocol::codec::put_bytes;
 use stoa_protocol::erasure::ErasureScope;
 use stoa_protocol::extension::Extended;
@@ -150,6 +153,14 @@ impl<T: Transport> Client<T> {
         scope: Option<&ErasureScope>,
     ) -> Result<(BackupDestinations, Option<i64>), AdminError> {
         or_empty(self.ask_added::<ListBackupDestinations>("backup status request", &scope.cloned(), RETRY_LIMIT).await)
+    }
+
+    /// How the directory of a development cluster was moved and copied. It is empty for any other cluster.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn directory_changes(&self) -> Result<DirectoryChanges, AdminError> {
+        or_empty(self.ask_added::<GetDirectoryChanges>("backup status request", &Empty, RETRY_LIMIT).await)
     }
 
     /// Adds to [`Self::backup_destinations`]. It does nothing before cluster version 15.

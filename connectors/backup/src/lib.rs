@@ -5,6 +5,7 @@
 //! `manifest.rs`.
 
 mod backup;
+mod copies;
 mod envelope;
 mod erasures;
 mod error;

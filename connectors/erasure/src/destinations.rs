@@ -77,6 +77,7 @@ impl Recorded {
                 own.retain(|location| *location != backups.location());
                 // Listing checks the encryption key.
                 ensure!(!backups.list().await?.is_empty(), "it holds no backups");
+                backups.check_not_of_copy(client).await?;
                 backups.record_erasures(cluster, &lists).await?;
                 Ok(backups.location())
             };

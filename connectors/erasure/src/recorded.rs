@@ -42,6 +42,7 @@ impl Search {
                 if backups.contains(place) {
                     let repository = open_backups(request, place)?;
                     ensure!(repository.find(None).await?.cluster == cluster, "it holds backups of another cluster");
+                    repository.check_not_of_copy(client).await?;
                     search.recorded.add_backups(&repository, cluster).await?;
                 } else {
                     let storage = Storage::open(place)?;

@@ -118,6 +118,8 @@ pub enum MetadataCommand {
     SetRecordDestination((Option<String>, crate::external_record::RecordDestination)),
     /// Changes the paths of a development cluster's files.
     Relocate(stoa_catalog::Relocation),
+    /// Gives a copy of a development cluster the number that tells it from its original.
+    MarkCopy(u64),
     /// Records where the history of feature groups that are created next will start.
     MarkLogs(AppliedIndexes),
     /// Starts and ends the grace periods of shortened TTLs, as of this cluster time.
@@ -152,7 +154,8 @@ stoa_protocol::wire_enum!(MetadataCommand {
     44 => Federate(x), 86 => CheckMember(x),
     45 => Extended(x),
     46 => Generation(x),
-    54 => Revoke(x), 55 => AddBackupDestination(x), 150 => SetRecordDestination(x), 230 => Relocate(x),
+    54 => Revoke(x), 55 => AddBackupDestination(x), 150 => SetRecordDestination(x),
+    230 => Relocate(x), 231 => MarkCopy(x),
     130 => RevokeCertificates(x), 131 => RemoveNode(x),
     58 => Failover(x),
     66 => AdvanceGraces(x), 114 => Purge(x),
@@ -276,8 +279,8 @@ impl MetadataCommand {
             Self::Revoke(_) | Self::AddBackupDestination(_) => GENERATIONS_VERSION,
             Self::RevokeCertificates(_) | Self::RemoveNode(_) => stoa_protocol::versions::ISOLATION_VERSION,
             Self::SetRecordDestination(_) => stoa_protocol::versions::RECOVERY_VERSION,
-            // Only `stoa dev` proposes it, whose nodes are one process.
-            Self::Relocate(_) => FIRST_VERSION,
+            // Only `stoa dev` proposes them, whose nodes are one process.
+            Self::Relocate(_) | Self::MarkCopy(_) => FIRST_VERSION,
             Self::AdvanceGraces(_) => GENERATIONS_VERSION,
             Self::Drop(_) => DROP_VERSION,
             Self::Register(_) => WRITES_VERSION,

@@ -209,6 +209,10 @@ impl ClusterMetadata {
                 self.relocate(relocation);
                 Ok(Vec::new())
             }
+            MetadataCommand::MarkCopy(copy) => {
+                self.mark_copy(*copy);
+                Ok(Vec::new())
+            }
             MetadataCommand::Failover(command) => self.failover(command).map(|()| Vec::new()),
             MetadataCommand::CheckMember(check) => {
                 self.record_member_check(check);

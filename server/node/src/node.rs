@@ -487,6 +487,14 @@ impl<D: Disk, T: Transport> Node<D, T> {
         })
     }
 
+    /// Gives a copy of a development cluster a random number other than 0, which tells it from its original.
+    ///
+    /// # Errors
+    /// As [`Self::relocate`].
+    pub async fn mark_copy(&self, copy: u64) -> Result<(), ErrorBody> {
+        compiled_here!(self, |services, copy: u64| -> Result<(), ErrorBody> { services.metadata.mark_copy(copy).await })
+    }
+
     /// Where the federation agent reports to this node.
     pub fn agent_report(&self) -> Arc<Mutex<AgentReport>> {
         self.services.maintenance.federation.agent.clone()

@@ -274,6 +274,7 @@ fn added_coverage(kind: AddedKind) -> Option<Coverage> {
             })]
         }),
         K::GetDefaultQuota => Fixed(|_| added::<added::GetDefaultQuota>(Empty)),
+        K::GetDirectoryChanges => Fixed(|_| added::<added::GetDirectoryChanges>(Empty)),
         K::CountRows => {
             Fixed(|lab| added::<added::CountRows>(CountRequest::new(lab.partition, lab.events.id, Some(1))))
         }

@@ -24,6 +24,7 @@ use tokio::sync::Mutex;
 
 use self::claim::Claim;
 use self::group::Copier;
+use crate::copies::COPY;
 use crate::erasures::{ERASURES, HISTORY_DESTINATIONS, HistoryDestinations, SavedErasures, covers};
 use crate::federation::{LOCATIONS, check_rows, has_copy, locations};
 use crate::manifest::{
@@ -66,6 +67,7 @@ pub async fn back_up<T: Transport>(
     let mirrored_us = check_rows(client, repository, &federation, options).await?;
     let before = repository.contents().await?;
     let last_rows = check_destination(repository, &before, client.map().cluster, options).await?;
+    Box::pin(repository.check_not_of_copy(client)).await?;
     check_restored(&catalog.base)?;
     check_switched(client, options).await?;
     Box::pin(reapply_erasures(client, repository, &catalog.base, options)).await?;
@@ -294,6 +296,7 @@ impl<T: Transport> Run<'_, T> {
         let mut histories = if has_history { self.client.histories(DEADLINE).await? } else { Vec::new() };
         histories.retain(|of| self.options.project.as_ref().is_none_or(|project| *project == of.group.project));
         saved.fields.set(HISTORY_DESTINATIONS, HistoryDestinations::of(&histories).as_ref());
+        saved.fields.set(COPY, Some(&self.client.directory_changes().await?.copy).filter(|copy| **copy != 0));
         let catalog_bytes = repository.write_as(saved.format(), &catalog_name(number), saved).await?;
         Ok(Manifest {
             number,

@@ -13,6 +13,7 @@ use stoa_storage::Storage;
 
 use super::later_revocations::LaterRevocations;
 use super::{RestoreOptions, Selection, erased_entities};
+use crate::copies::relocation_since;
 use crate::erasures::{ERASURES, HISTORY_DESTINATIONS, covers, merge};
 use crate::manifest::SavedCatalog;
 use crate::{Error, LostErasures, Manifest, RecordedErasures, Repository};
@@ -69,6 +70,7 @@ impl ErasurePlan {
         let mut histories = std::collections::BTreeMap::new();
         let (target, mut previous) = (client.map().cluster, RecordedErasures::default());
         previous.add_records(repository, target).await?;
+        let relocation = relocation_since(client, manifest).await?;
         for catalog in newest.iter().map(|(_, catalog)| catalog).chain([saved]) {
             let found = catalog.fields.value(ERASURES).ok().flatten().unwrap_or_default().lists;
             if manifest.cluster == target {
@@ -77,7 +79,8 @@ impl ErasurePlan {
             lists.extend(found);
             let known = catalog.fields.value(HISTORY_DESTINATIONS).ok().flatten().unwrap_or_default();
             // Unrelated clusters can share a history destination.
-            histories.extend(known.locations.into_iter().map(|location| (location, Some(manifest.cluster))));
+            let current = known.locations.iter().filter_map(|location| relocation.path(location));
+            histories.extend(current.map(|location| (location.to_owned(), Some(manifest.cluster))));
         }
         histories.extend(options.history.iter().map(|location| (location.clone(), None)));
         for (location, cluster) in histories {

@@ -45,6 +45,7 @@ pub use self::rows::GroupOutcome;
 use self::rows::Rows;
 use self::sources::Sources;
 pub use self::sources::{Replay, SourceOutcome, has_version};
+use crate::copies::relocation_since;
 use crate::error::first_few;
 use crate::manifest::{GroupData, SavedCatalog};
 use crate::sources::{DEADLINE, Statuses, statuses};
@@ -298,7 +299,8 @@ async fn run<T: Transport>(
     }
     plan.skipped_grants.iter().for_each(|grant| repository.progress.warn(&format!("skipping the {grant}")));
     prepared.sources(manifest).check_version(client).await?;
-    let training = training::select(saved, &plan.steps, &target.catalog, &options.selection);
+    let mut training = training::select(saved, &plan.steps, &target.catalog, &options.selection);
+    training::relocate(&mut training, &relocation_since(client, manifest).await?);
     training::check_version(client, &plan.steps, &training).await?;
     check_version(client, plan).await?;
     let mut erasures = ErasurePlan::read(client, repository, (manifest, saved, &newest), &later, options).await?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use stoa_catalog::Relocation;
 use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
@@ -44,6 +45,11 @@ pub(super) fn select(
         Selection::Group(_) => false,
     });
     records
+}
+
+/// Gives the training sets their current locations, and leaves out those whose files stayed with the original.
+pub(super) fn relocate(records: &mut TrainingRecords, relocation: &Relocation) {
+    records.sets.retain_mut(|set| relocation.training_set(set).map(|location| set.location = location).is_some());
 }
 
 /// Refuses, before anything is written, what the cluster cannot store yet.

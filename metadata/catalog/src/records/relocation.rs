@@ -23,7 +23,7 @@ impl Relocation {
     }
 
     /// The same for the files of a named training set.
-    pub(crate) fn training_set(&self, set: &TrainingSet) -> Option<String> {
+    pub fn training_set(&self, set: &TrainingSet) -> Option<String> {
         self.under(destination_of_set(set), &set.location)
     }
 

@@ -123,3 +123,14 @@ pub struct BackupDestinations {
     pub locations: Vec<String>,
 }
 crate::wire_struct!(BackupDestinations { locations: list });
+
+/// How a development cluster was moved and copied. Its older backups name the paths from before that.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DirectoryChanges {
+    /// A random number that tells a copy from the other clusters with its ID. It is 0 in the original.
+    pub copy: u64,
+    /// Each former destination of backups or history with its current path, or `None` if it stayed with the original.
+    pub paths: Vec<(String, Option<String>)>,
+}
+crate::wire_struct!(DirectoryChanges { copy, paths: list });

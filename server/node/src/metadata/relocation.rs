@@ -14,6 +14,11 @@ impl Metadata {
         self.read_metadata(PEER_TIMEOUT, |machine| machine.state().clone()).await
     }
 
+    pub(crate) async fn mark_copy(&self, copy: u64) -> Result<(), ErrorBody> {
+        let (command, attempt) = (MetadataCommand::MarkCopy(copy), Attempt { timeout: PEER_TIMEOUT, id: None });
+        self.change_audited(&Principal::Node, "relocate files", json!({"copy": true}), command, attempt).await.map(drop)
+    }
+
     pub(crate) async fn relocate(&self, relocation: Relocation) -> Result<(), ErrorBody> {
         let (details, attempt) = (json!({"paths": relocation.paths}), Attempt { timeout: PEER_TIMEOUT, id: None });
         let command = MetadataCommand::Relocate(relocation);

@@ -51,6 +51,11 @@ impl DevNode {
         self.0.node.relocate(relocation).await
     }
 
+    /// Tells the cluster from its original, if this node leads the metadata group.
+    pub(super) async fn mark_copy(&self, copy: u64) -> Result<(), ErrorBody> {
+        self.0.node.mark_copy(copy).await
+    }
+
     /// Whether it serves clients, and gives them its current address. After a start, they wait for a limited time while
     /// the cluster reads its backups.
     pub fn is_ready(&self) -> bool {

@@ -1,7 +1,8 @@
 //! Makes a directory that was moved or copied use its own files, and nothing of the original.
 //!
 //! 1. A copy gets its own certificates and, while the original exists, its own ports.
-//! 2. The nodes run in [isolation](DevNode::start_isolated), and the paths in their metadata are changed.
+//! 2. The nodes run in [isolation](DevNode::start_isolated), and the paths in their metadata are changed. A copy
+//!    keeps the cluster ID, so it also gets a number by which backups tell it from the original.
 //! 3. The marker is stored. Until then, the next start repeats these steps.
 
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use futures_util::future::{join_all, select_all, try_join_all};
 use stoa_catalog::Relocation;
-use stoa_env::{Clock, RealClock};
+use stoa_env::{Clock, Entropy, OsEntropy, RealClock};
 use stoa_protocol::ErrorBody;
 use stoa_raft::metadata::ClusterMetadata;
 
@@ -115,9 +116,13 @@ async fn relocate(
     for paths in paths.chunks(PATHS_MAX) {
         on_leader(nodes, async |node| node.relocate(Relocation { paths: paths.to_vec() }).await).await?;
     }
+    let original = origins.iter().find_map(Origin::original);
+    if original.is_some() {
+        on_leader(nodes, async |node| node.mark_copy(OsEntropy.next_u64().max(1)).await).await?;
+    }
     current.store()?;
     let forgotten = paths.into_iter().filter_map(|(old, new)| new.is_none().then_some(old)).collect();
-    Ok(origins.iter().find_map(Origin::original).map(|original| Copied { original: original.to_owned(), forgotten }))
+    Ok(original.map(|original| Copied { original: original.to_owned(), forgotten }))
 }
 
 /// The cluster never changes an export, so a copy can keep the record of one that it shares. Erasures list it.

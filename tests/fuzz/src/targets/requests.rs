@@ -9,9 +9,8 @@ use stoa_protocol::backup::{BackupCommand, CatalogEntry, ExportRequest, RestoreC
 use stoa_protocol::change::{ChangeRequest, DefinitionsRequest, Precondition};
 use stoa_protocol::drops::{DropRequest, GrantDrop};
 use stoa_protocol::extension::Extended;
-use stoa_protocol::statistics::StatisticsRequest;
-use stoa_protocol::key_status::KeyStatusRequest;
 use stoa_protocol::key::{KeyBlock, KeyType, encode_key};
+use stoa_protocol::key_status::KeyStatusRequest;
 use stoa_protocol::limits::{GROUP_FEATURES_MAX, KEY_BYTES_MAX, READ_ROWS_MAX, READ_SUB_REQUESTS_MAX};
 use stoa_protocol::listing::{ItemKind, ListRequest};
 use stoa_protocol::map::NodeInfo;
@@ -21,6 +20,7 @@ use stoa_protocol::revocation::{Effect, Revocations, Rule};
 use stoa_protocol::revoked_certificates::{CertificateId, RevokeRequest, RevokedCertificates, RevokedList};
 use stoa_protocol::scan::{HashRange, SCAN_KEYS, ScanRequest};
 use stoa_protocol::search::{LineageRequest, SearchRequest};
+use stoa_protocol::statistics::StatisticsRequest;
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{
     ClusterId, FeatureGroupId, KeyValue, LogIndex, MapVersion, NodeId, PartitionId, ReplicaId, RowBatch, Wire,
@@ -146,6 +146,7 @@ fn added(kind: AddedKind, body: &[u8]) {
         AddedKind::MergeRevokedCertificates => drop(canonical::<RevokedList>(body)),
         AddedKind::ListRevokedCertificates => drop(canonical::<Option<RevokedCertificates>>(body)),
         AddedKind::ListBackupDestinations => drop(canonical::<Option<stoa_protocol::erasure::ErasureScope>>(body)),
+        AddedKind::GetDirectoryChanges => drop(canonical::<stoa_protocol::backup::DirectoryChanges>(body)),
         AddedKind::AddBackupDestination => drop(canonical::<String>(body)),
         AddedKind::Failover => drop(canonical::<stoa_protocol::failover::FailoverCommand>(body)),
         AddedKind::DescribePurges => drop(canonical::<stoa_protocol::purge::PurgeStatus>(body)),
@@ -313,7 +314,10 @@ pub fn seeds() -> Vec<Seed> {
         ("move", seed(Kind::Move, &MoveReport { partition, replica, step: MoveStep::CaughtUp })),
         (
             "witness",
-            seed(Kind::Witness, &RollbackCheckRequest { incarnation: 1, height: WalPosition { segment: 2, offset: 3 } }),
+            seed(
+                Kind::Witness,
+                &RollbackCheckRequest { incarnation: 1, height: WalPosition { segment: 2, offset: 3 } },
+            ),
         ),
         ("spare", seed(Kind::Spare, &RedundancyCheckRequest { partition, replica })),
         (
