@@ -18,8 +18,9 @@ type Staged = stoa_load::Rebuild<RealTransport>;
 
 /// Raises unless this many keys fit into memory beside the current rows. Returns a note for the user.
 #[pyfunction]
-pub fn check_room(py: Python<'_>, group: &Group, keys: u64) -> PyResult<Option<String>> {
-    group.engine.wait(py, Staged::check_memory(&group.group, keys))?.map_err(of_load)
+#[pyo3(signature = (group, keys, value_bytes = 0))]
+pub fn check_room(py: Python<'_>, group: &Group, keys: u64, value_bytes: u64) -> PyResult<Option<String>> {
+    group.engine.wait(py, Staged::check_memory_with_values(&group.group, keys, value_bytes))?.map_err(of_load)
 }
 
 #[pyclass]

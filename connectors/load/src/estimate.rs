@@ -138,6 +138,14 @@ pub(super) fn slot_bytes(length: usize) -> usize {
 
 /// The average memory of a key's row, unless the input is empty.
 pub(super) fn row_bytes(group: &FeatureGroup, input: &InputStats) -> Option<f64> {
+    let events = input.rows.checked_div(input.keys())? as usize;
+    let has_variable_key = group.entity.keys.iter().any(|column| column.ty.canonical_width().is_none());
+    let variable = input.value_memory + if has_variable_key { input.key_memory } else { 0 };
+    Some(fixed_row_bytes(group, events) as f64 + variable as f64 / input.rows as f64)
+}
+
+/// The memory of a key with this many events, apart from keys and values of variable length.
+pub(super) fn fixed_row_bytes(group: &FeatureGroup, events: usize) -> usize {
     let key: Option<usize> = group.entity.keys.iter().map(|column| column.ty.canonical_width()).sum();
     let widths = group.features.iter().map(|of| match of.stored_width() {
         Width::Fixed(bytes) => bytes,
@@ -146,11 +154,9 @@ pub(super) fn row_bytes(group: &FeatureGroup, input: &InputStats) -> Option<f64>
     let fixed =
         HEADER_BYTES + group.features.len().div_ceil(8) + key.unwrap_or(REFERENCE_BYTES) + widths.sum::<usize>();
     // At worst, each event of a key falls into another hop.
-    let events = input.rows.checked_div(input.keys())? as usize;
     let layout = Layout::new(&group.features).ok().flatten();
     let state = layout.map_or(0, |of| slot_bytes(of.bytes_max().min(of.event_bytes_max().saturating_mul(events))));
-    let variable = input.value_memory + if key.is_none() { input.key_memory } else { 0 };
-    Some((fixed.next_multiple_of(8) + INDEX_BYTES + state) as f64 + variable as f64 / input.rows as f64)
+    fixed.next_multiple_of(8) + INDEX_BYTES + state
 }
 
 fn has_repeats(column: &ValueColumn) -> bool {

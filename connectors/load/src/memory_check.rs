@@ -32,19 +32,21 @@ pub(super) async fn check<T: Transport>(
 ) -> Result<Room, LoadFailure> {
     let bytes_each = Some(super::estimate::row_bytes(group.definition(), input).unwrap_or_default() as u64);
     let remedy = "Add memory, or load without --replace";
-    check_rows(group, NewRows { keys: input.keys(), bytes_each, remedy }, is_retry).await
+    check_rows(group, NewRows { keys: input.keys(), bytes_each, bytes_if_empty: 0, remedy }, is_retry).await
 }
 
 pub(super) struct NewRows {
     pub keys: u64,
     /// The size of the current rows is used if it is lower. `None` for a rebuild, which discards nothing for a quota.
     pub bytes_each: Option<u64>,
+    /// The size of a row where there are no current rows to measure.
+    pub bytes_if_empty: u64,
     pub remedy: &'static str,
 }
 
 pub(super) async fn check_rows<T: Transport>(
     group: &Group<T>,
-    NewRows { keys, bytes_each, remedy }: NewRows,
+    NewRows { keys, bytes_each, bytes_if_empty, remedy }: NewRows,
     is_retry: bool,
 ) -> Result<Room, LoadFailure> {
     let (client, definition, set) = (group.client(), group.definition(), partitions_of(group)?);
@@ -66,11 +68,11 @@ pub(super) async fn check_rows<T: Transport>(
         let staged: u64 = all.iter().filter(|of| of.current.id == definition.id).map(|of| bytes(&of.staged)).sum();
         let (previous, live) = (evictable().map(|of| bytes(&of.previous)).sum(), used_by(definition.id));
         // Repeated strings are stored once, which only the current rows show. A fill that does not fit fails safely.
-        let row_bytes = bytes_each.unwrap_or(u64::MAX).min(live.total.checked_div(live.rows).unwrap_or(0));
+        let row_bytes = bytes_each.unwrap_or(u64::MAX).min(live.total.checked_div(live.rows).unwrap_or(bytes_if_empty));
         let needed = (row_bytes as f64 * keys as f64 * set.share_of(node)) as u64;
         if let Some(project) = projects.iter().flatten().find(|of| of.project == definition.project) {
             let own = project.groups.iter().find(|of| of.id == definition.id).cloned().unwrap_or_default();
-            let charged = row_bytes.min((own.bytes - own.hidden_bytes) / live.rows.max(1));
+            let charged = row_bytes.min((own.bytes - own.hidden_bytes).checked_div(live.rows).unwrap_or(row_bytes));
             let of_rows = |bytes_each: u64| (bytes_each as f64 * keys as f64 * set.share_of(node)) as u64;
             let (needed, kept, limit) =
                 (of_rows(charged), project.used - own.staged_bytes, project.limit.unwrap_or(u64::MAX));

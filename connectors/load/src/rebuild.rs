@@ -23,7 +23,20 @@ impl<T: Transport> Rebuild<T> {
     /// # Errors
     /// If they do not.
     pub async fn check_memory(current: &Group<T>, keys: u64) -> Result<Option<String>, LoadFailure> {
-        let rows = memory_check::NewRows { keys, bytes_each: None, remedy: "Add memory" };
+        Self::check_memory_with_values(current, keys, 0).await
+    }
+
+    /// The same for rows that each have `value_bytes` in values of variable length, in case there are no current rows.
+    ///
+    /// # Errors
+    /// If they do not fit.
+    pub async fn check_memory_with_values(
+        current: &Group<T>,
+        keys: u64,
+        value_bytes: u64,
+    ) -> Result<Option<String>, LoadFailure> {
+        let bytes_if_empty = crate::estimate::fixed_row_bytes(current.definition(), 1) as u64 + value_bytes;
+        let rows = memory_check::NewRows { keys, bytes_each: None, bytes_if_empty, remedy: "Add memory" };
         Ok(memory_check::check_rows(current, rows, false).await?.note)
     }
 

@@ -2,6 +2,8 @@
 
 from contextlib import closing
 
+import pyarrow as pa
+
 from .._engines.duckdb import DuckDB, background_memory
 from .._tables.files import DataFile
 from .._tables.pins import may_have_deletes
@@ -9,6 +11,9 @@ from .._tables.segments import Period, Segments, Span
 from .._tables.table import Table
 from .returned_rows import returned_events
 from .selection import Selection
+
+# Nodes can store equal values up to this length once.
+_SHARED_BYTES_MAX = 128
 
 
 def count_live(table: Table, spans: list[Span] | None = None, files: list[DataFile] | None = None) -> int:
@@ -23,6 +28,31 @@ def count_live(table: Table, spans: list[Span] | None = None, files: list[DataFi
         is_last = f"lead(_order) OVER (PARTITION BY {', '.join(keys)} ORDER BY {order}) IS NULL"
         [(count,)] = engine.fetch(f"SELECT count(*) FROM (SELECT 1 FROM {rows} QUALIFY {is_last} AND NOT _deleted)")
     return int(count) + count_returned(table, spans, files)
+
+
+def mean_value_bytes(table: Table, spans: list[Span]) -> int:
+    """A low estimate of the memory that a row needs for its strings, binary values and arrays."""
+    selection, spec = Selection([Period(None, None, spans)]), table.spec
+    features = [one for one in spec.features if not one.dropped and not one.type.startswith("FixedArray")]
+    columns = [spec.columns[one.identity] for one in features if one.position not in spec.aggregates]
+    sizes = {one.name: size for one in columns if (size := _size_sql(one.stored_type))}
+    if not sizes or not (files := selection.files(table.files)):
+        return 0
+    with closing(DuckDB(background_memory())) as engine:
+        rows = selection.rows(
+            engine, engine.scan(table, files, [*spec.span_columns, "_event_time", "_deleted", *sizes])
+        )
+        each = [size.format(engine.quote(name)) for name, size in sizes.items()]
+        total = " + ".join(f"CASE WHEN {size} > {_SHARED_BYTES_MAX} THEN {size} ELSE 0 END" for size in each)
+        [(mean,)] = engine.fetch(f"SELECT coalesce(avg({total}), 0) FROM {rows} WHERE NOT _deleted")
+    return int(mean)
+
+
+def _size_sql(kind: pa.DataType) -> str | None:
+    """A template for the bytes of a value, if they vary. A string in an array has at least its length."""
+    if pa.types.is_list(kind):
+        return f"len({{}}) * {max(kind.value_type.bit_width // 8, 1) if pa.types.is_primitive(kind.value_type) else 4}"
+    return "strlen({})" if pa.types.is_string(kind) else "octet_length({})" if pa.types.is_binary(kind) else None
 
 
 def count_returned(table: Table, spans: list[Span] | None = None, files: list[DataFile] | None = None) -> int:
