@@ -4,7 +4,8 @@ import gzip
 import json
 import re
 import socket
-from collections.abc import Iterator
+import threading
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -23,6 +24,8 @@ VECTOR = "FixedArray<Float32, 4096>"
 SHOP = "/v1/groups/shop/plain@1"
 VECTORS, TEXTS = "/v1/groups/lab/vectors@1", "/v1/groups/lab/texts@1"
 ONE = {"keys": {"id": 1}, "linearizable": True}
+# These keep the kernel's buffers of a connection small, so that the node notices when a little of a response is read.
+NARROW = [(socket.SOL_SOCKET, socket.SO_RCVBUF, 8192), (socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1024)]
 
 
 def group(project: str, name: str, types: dict[str, str], **more: object) -> dict[str, object]:
@@ -71,10 +74,22 @@ class Teams:
 
     @contextmanager
     def sent(
-        self, method: str, path: str, key: str, body: bytes, length: int, more: str = ""
+        self,
+        method: str,
+        path: str,
+        key: str,
+        body: bytes,
+        length: int,
+        more: str = "",
+        *,
+        options: Sequence[tuple[int, int, int]] = (),
     ) -> Iterator[socket.socket]:
         """A connection that has announced a body of `length` bytes, and sent only `body`. `more` has headers."""
-        with socket.create_connection(("127.0.0.1", self.cluster.ports[1]), timeout=60) as connection:
+        with socket.socket() as connection:
+            for option in options:
+                connection.setsockopt(*option)
+            connection.settimeout(60)
+            connection.connect(("127.0.0.1", self.cluster.ports[1]))
             head = f"{method} {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {key}\r\n{more}"
             connection.sendall(f"{head}Content-Length: {length}\r\n\r\n".encode() + body)
             yield connection
@@ -88,6 +103,24 @@ def status_of(connection: socket.socket) -> int:
     with HTTPResponse(connection) as response:
         response.begin()
         return response.status
+
+
+@contextmanager
+def trickling(connection: socket.socket) -> Iterator[None]:
+    """Reads up to 64 KiB per second. A node drops a response of which nothing is read for 10 s."""
+
+    def read() -> None:
+        while not done.wait(0.125):
+            assert connection.recv(8192), "the node has dropped the response"
+
+    done = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        reading = pool.submit(read)
+        try:
+            yield
+        finally:
+            done.set()
+        reading.result()
 
 
 @pytest.fixture(scope="module")
@@ -230,18 +263,16 @@ def test_unread_responses_block_only_their_own_project(teams: Teams) -> None:
 
     def large(held: ExitStack) -> int:
         # On a busy machine, the default deadline would end the read before it has a response to hold.
-        request = teams.sent("POST", f"{TEXTS}/read", teams.lab, body, len(body), "Stoa-Deadline-Ms: 30000\r\n")
-        return status_of(held.enter_context(request))
+        deadline = "Stoa-Deadline-Ms: 30000\r\n"
+        request = teams.sent("POST", f"{TEXTS}/read", teams.lab, body, len(body), deadline, options=NARROW)
+        connection = held.enter_context(request)
+        if (status := status_of(connection)) == 200:
+            held.enter_context(trickling(connection))
+        return status
 
-    def fills_the_share() -> bool:
-        with ExitStack() as held:
-            status = next((status for _ in range(8) if (status := large(held)) != 200), 200)
-            assert status in (200, 503)
-            teams.assert_shop_is_served()
-            return status == 503
-
-    # A node drops a response that is unread for 10 s, which on a busy machine can be before the others are ready.
-    until("eight unread responses to exceed the share", fills_the_share)
+    with ExitStack() as held:
+        assert next((status for _ in range(8) if (status := large(held)) != 200), 200) == 503
+        teams.assert_shop_is_served()
     with ExitStack() as held:
         until("the share to be free again", lambda: large(held) == 200)
 
