@@ -1,4 +1,4 @@
-"""With `bootstrap: {nodes: 0}`, only the administrator forms a cluster, and only from empty nodes."""
+"""By default, only the administrator forms a cluster, and only from empty nodes."""
 
 import json
 
@@ -10,7 +10,7 @@ from waiting import until
 
 @pytest.fixture
 def waiting(testbed):
-    return testbed.cluster(start=False, bootstrap={"nodes": 0, "partitions": 6})
+    return testbed.cluster(start=False, bootstrap={"partitions": 6})
 
 
 def assert_refused(cluster, reason, *options):

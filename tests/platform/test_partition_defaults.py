@@ -13,7 +13,7 @@ ROWS = {key: key for key in range(200)}
 
 
 def test_an_upgraded_cluster_keeps_its_partitions_and_its_backup_fits_a_new_one(testbed: Testbed) -> None:
-    old = testbed.cluster(start=False, bootstrap={})
+    old = testbed.cluster(start=False, bootstrap={"nodes": 3})
     old.up(cluster={"name": old.name, "id": old.id, "version_max": 19})
     old.apply(project("shop"), CUSTOMER, *table("shop/a"))
     old.write("shop/a", ROWS)
@@ -28,7 +28,7 @@ def test_an_upgraded_cluster_keeps_its_partitions_and_its_backup_fits_a_new_one(
     assert [int(row[1]) for row in old.partition_rows()] == before
     old.kill()
 
-    new = testbed.cluster(bootstrap={})
+    new = testbed.cluster(bootstrap={"nodes": 3})
     new.until_ok("restore", testbed.backups)
     assert len(new.partition_rows()) == 12
     assert new.read("shop/a", ROWS) == list(ROWS)

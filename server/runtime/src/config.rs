@@ -166,13 +166,13 @@ pub struct BootstrapConfig {
     /// The number of partitions, from 1 to [`SET_PARTITIONS_MAX`]. See [`Self::for_nodes`] for the default.
     pub partitions: usize,
     /// How many nodes must join before the partitions are placed: at least 3, or 0 to wait for `stoa init`. Default:
-    /// 3.
+    /// 0, because nodes cannot tell a new cluster from one whose volumes are not mounted.
     pub nodes: usize,
 }
 
 impl Default for BootstrapConfig {
     fn default() -> Self {
-        Self::for_nodes(INITIAL_MEMBERS)
+        Self::for_nodes(0)
     }
 }
 

@@ -20,7 +20,7 @@ const SEARCH_PAUSE: Duration = Duration::from_millis(300);
 const FORMING_LIMIT: Duration = Duration::from_secs(120);
 const STATUS_DEADLINE: Duration = Duration::from_secs(2);
 
-const MORE: &str = "Nodes with `bootstrap: {nodes: 0}` wait for this command, so that empty disks never form a second \
+const MORE: &str = "Empty nodes wait for this command, so that unmounted volumes never lead to a second \
 cluster. Start all nodes first. If the cluster exists, it changes nothing and succeeds. Otherwise all three initial \
 members must be running and empty. To rebuild a lost cluster, run `stoa restore` instead.";
 

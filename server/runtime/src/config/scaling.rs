@@ -5,25 +5,17 @@ use serde::Deserialize;
 use stoa_node::{KEYS_PER_CORE_PER_S, Scaling};
 use stoa_protocol::versions::PACKING_VERSION;
 
-use super::{
-    BootstrapConfig, CapacityConfig, ConfigFile, INITIAL_MEMBERS, PartitionsConfig, SET_PARTITIONS_MAX, ScheduleEntry,
-};
+use super::{BootstrapConfig, CapacityConfig, ConfigFile, PartitionsConfig, SET_PARTITIONS_MAX, ScheduleEntry};
 
 /// For a cluster that is created below version 20, and so will not split as it gains nodes.
 const PARTITIONS_BEFORE_PACKING: usize = 64;
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct BootstrapFile {
     partitions: Option<usize>,
-    /// Null is an error: an empty variable in place of 0 must not allow a second cluster to form.
+    /// Null is an error, so that an empty variable is noticed.
     nodes: usize,
-}
-
-impl Default for BootstrapFile {
-    fn default() -> Self {
-        Self { partitions: None, nodes: INITIAL_MEMBERS }
-    }
 }
 
 impl BootstrapFile {

@@ -27,7 +27,7 @@ fn a_short_file_has_every_default_and_paths_beside_it() {
     assert_eq!(config.advertise, config.listen.into());
     assert_eq!(config.data_dir, dir.path().join("data"));
     assert_eq!(config.tls, TlsConfig::Dir { dir: dir.path().join("certs"), create: true });
-    assert_eq!(config.bootstrap, BootstrapConfig { partitions: 12, nodes: 3 });
+    assert_eq!(config.bootstrap, BootstrapConfig { partitions: 12, nodes: 0 });
     assert_eq!(config.raft.timing(), RaftTiming::default());
     assert_eq!(config.log, LogConfig { segment_mib: 64, live_mib_max: 1_024, replay_mib_max: 128, hold_ms_max: 1_000 });
     assert_eq!((config.memory.max_mib, config.rebuild_after_s), (None, 60));
@@ -181,7 +181,7 @@ fn each_error_names_the_values_and_the_valid_range() {
             "raft.election_ms_max is 18446744073709551615; expected",
         ),
         (more("raft: {lease_ms: 300}"), "lease_ms"),
-        (GOOD.replace("name: demo", "name: demo, version_max: 25"), "cluster.version_max is 25; expected 1 to 24"),
+        (GOOD.replace("name: demo", "name: demo, version_max: 26"), "cluster.version_max is 26; expected 1 to 25"),
         (more("placement: {lost_after_s: 0}"), "placement.lost_after_s is 0; expected 1 to"),
         (more("capacity: {min_nodes: 5, max_nodes: 4}"), "capacity.min_nodes is 5; expected 1 to 4"),
         (more("log: {segment_mib: 0}"), "log.segment_mib is 0; expected 1 to 256"),
