@@ -89,7 +89,7 @@ impl Selection {
         let is_old = self.old_before.is_some_and(|before| time < before);
         match status {
             ValueStatus::Expired => (OUTSIDE_MAX_AGE, false),
-            ValueStatus::Stale if is_old => (OUTSIDE_MAX_AGE, !self.enforce_ttl),
+            ValueStatus::Stale => (OUTSIDE_MAX_AGE, !(is_old && self.enforce_ttl)),
             _ if is_old => (OUTSIDE_MAX_AGE, true),
             _ => (PRESENT, true),
         }

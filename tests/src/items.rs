@@ -112,6 +112,7 @@ pub async fn read_view(
             let found = match units.status(row) {
                 ValueStatus::NotFound => 0,
                 ValueStatus::Present => units.i64(row).context("units are an integer")?,
+                ValueStatus::Stale => units.i64(row).unwrap_or(0),
                 other => bail!("item {item} is {other:?}: {:?}", answer.stats()),
             };
             if found > 0 {

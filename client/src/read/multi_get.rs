@@ -35,6 +35,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use stoa_env::BootTime;
 use stoa_protocol::limits::DEADLINE_US_MAX;
+use stoa_protocol::read::OnStale;
 use stoa_protocol::row_block::SubResponseRows;
 use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, NodeId, PartitionId};
 
@@ -135,8 +136,8 @@ pub struct MultiGet {
     deadline: BootTime,
     /// Whether nodes may have to wait before they respond. If so, their silence is at first no sign of failure.
     may_wait: bool,
-    /// Whether the `stale` flag of an answer means that its replica lags.
-    reports_lag: bool,
+    /// Set if the `stale` flag of an answer means that its replica lags: what to do if no replica is healthy.
+    on_lag: Option<OnStale>,
     /// Whether the keys of later sub-requests come from the responses to earlier ones.
     is_chained: bool,
     accepts_cold: bool,
@@ -231,7 +232,7 @@ impl MultiGet {
             assigned: SmallVec::new(),
             deadline,
             may_wait: false,
-            reports_lag: false,
+            on_lag: None,
             is_chained: false,
             accepts_cold: false,
             hedging: Hedging::On,
@@ -335,7 +336,8 @@ impl MultiGet {
         for (at, result) in sub_requests.into_iter().zip(results) {
             match result {
                 Ok(answer)
-                    if self.reports_lag && (answer.head.stale || self.sub_requests[at as usize].search.is_some()) =>
+                    if self.on_lag.is_some()
+                        && (answer.head.stale || self.sub_requests[at as usize].search.is_some()) =>
                 {
                     self.compare_answer(at as usize, request, answer, now, context);
                 }
@@ -531,7 +533,9 @@ impl MultiGet {
         if let Some(error) = self.rejection.take() {
             return Err(error);
         }
+        let refuses_lag = self.on_lag == Some(OnStale::Refuse);
         let answer = |sub_request: SubRequest| match sub_request.state {
+            State::Answered(answer) if refuses_lag && answer.head.stale => None,
             State::Answered(answer) => Some(answer),
             State::Open | State::GivenUp | State::Replaced(_) => None,
         };

@@ -6,6 +6,7 @@ use stoa_client::multi_get::{Hedging, ReadStats};
 use stoa_client::{ReadOptions, ValueStatus, View};
 use stoa_protocol::ErrorCode;
 use stoa_protocol::message::Kind;
+use stoa_protocol::read::{OnStale, ReadLevel};
 
 use crate::rows;
 use crate::support::{Cluster, NodeBehavior};
@@ -24,14 +25,15 @@ async fn open(declining: &[u64]) -> (Cluster, View<Cluster>) {
     (cluster, view)
 }
 
-/// Asserts that a read succeeds in time. Returns how many entries it is behind.
+/// Asserts that a read succeeds in time. Returns how many entries it is behind, which makes it stale.
 async fn read_with(view: &View<Cluster>, options: &ReadOptions) -> (u64, ReadStats) {
     let answer = view.get(&rows(0..20), options).await.unwrap();
     assert!(answer.is_complete() && answer.failure().is_none(), "{:?}", answer.failure());
     assert!(answer.stats().elapsed < options.deadline.min(MS * 300), "{:?}", answer.stats());
     let units = answer.column("p_units").unwrap();
-    (0..20).for_each(|row| assert_eq!((units.status(row), units.i64(row)), (ValueStatus::Present, Some(row as i64))));
     let lag = answer.position().parts().iter().map(|part| 100 - part.index.0).max().unwrap();
+    let status = if lag == 0 { ValueStatus::Present } else { ValueStatus::Stale };
+    (0..20).for_each(|row| assert_eq!((units.status(row), units.i64(row)), (status, Some(row as i64))));
     assert_eq!(answer.age_max().unwrap_or_default(), Duration::from_secs(lag));
     (lag, answer.stats())
 }
@@ -121,4 +123,14 @@ async fn the_freshest_replica_answers_when_all_lag() {
             assert_eq!((lag, stats.requests), (freshest, requests));
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_that_refuses_stale_values_needs_a_healthy_replica() {
+    let (cluster, view) = open(&[]).await;
+    let options = ReadOptions::default().at_level(ReadLevel::Local { max_staleness: None, on_stale: OnStale::Refuse });
+    assert_eq!(read_with(&view, &options).await.0, 0);
+    cluster.state().lagging.extend([(2, 10), (3, 10)]);
+    let answer = view.get(&rows(0..20), &options).await.unwrap();
+    assert!(!answer.is_complete() && answer.status(0, 0) == ValueStatus::Unavailable);
 }

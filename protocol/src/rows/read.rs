@@ -55,7 +55,7 @@ pub enum ReadLevel {
 impl ReadLevel {
     /// An unbounded local read that asks to be told about lag. Nothing is rejected, but a replica that lags or has no
     /// quorum sets [`SubResponseHeader::stale`]. Older nodes treat it as the default level. It is opt-in because older
-    /// clients would pass the flag on to the application.
+    /// clients would not look for a fresher replica.
     pub const REPORT_LAG: Self = Self::Local { max_staleness: None, on_stale: OnStale::Refuse };
 }
 

@@ -76,7 +76,7 @@ class Read:
         """Appends a FeatureVector for each feature of a part, and counts the statuses in Feast's metrics."""
         table, features, _ = self._parts[position]
         marks_old_rows = _FEAST_MARKS_OLD_ROWS or self._enforce_ttl
-        statuses = self._append(answer, position, _old_before(table) if marks_old_rows else None, response)
+        statuses, _ = self._append(answer, position, _old_before(table) if marks_old_rows else None, response)
         present, expired = statuses.count(FieldStatus.PRESENT), statuses.count(FieldStatus.OUTSIDE_MAX_AGE)
         absent = len(answer) - present - expired
         rows = (present, absent, expired) if _FEAST_MARKS_OLD_ROWS else (present, absent + expired)
@@ -86,18 +86,18 @@ class Read:
         """The first part, as `online_read` gives it."""
         table, features, _ = self._parts[0]
         response = GetOnlineFeaturesResponse()
-        self._append(answer, 0, _old_before(table) if self._enforce_ttl else None, response)
+        _, served = self._append(answer, 0, _old_before(table) if self._enforce_ttl else None, response)
         vectors = response.results
-        rows = zip(vectors[0].statuses, vectors[0].event_timestamps, *(of.values for of in vectors), strict=True)
+        rows = zip(served, vectors[0].event_timestamps, *(of.values for of in vectors), strict=True)
         return [
-            (at.ToDatetime(UTC), dict(zip(features, values, strict=True)))
-            if status == FieldStatus.PRESENT
-            else (None, None)
-            for status, at, *values in rows
+            (at.ToDatetime(UTC), dict(zip(features, values, strict=True))) if is_served else (None, None)
+            for is_served, at, *values in rows
         ]
 
-    def _append(self, answer: stoa.Answer, position: int, old_before: int | None, response: Any) -> bytes:
-        """Returns the status of each row."""
+    def _append(
+        self, answer: stoa.Answer, position: int, old_before: int | None, response: Any
+    ) -> tuple[bytes, list[bool]]:
+        """Returns the status of each row, and whether its values are served."""
         encodings, first = self._joined.encodings[position], len(response.results)
         selection = _Selection(encodings, self._absent[position], old_before, self._enforce_ttl)
         encoded, statuses, served = answer._found.feast_vectors(selection)
@@ -106,7 +106,7 @@ class Read:
             if member is None:
                 values = response.results[first + at].values
                 self._joined.columns[position][at].decode(answer.to_arrow().column(column), served, values)
-        return statuses
+        return statuses, served
 
 
 def _old_before(table: FeatureView) -> int | None:

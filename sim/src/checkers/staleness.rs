@@ -25,8 +25,7 @@ pub fn check(history: &History, seen: &SeenRead) -> Option<String> {
         }
     }
     let problem = match (seen.stale, max_staleness) {
-        (true, None) => "marked as stale, and any age was allowed",
-        (true, Some(_)) if on_stale == OnStale::Refuse => "marked as stale, and should have been refused",
+        (true, _) if on_stale == OnStale::Refuse => "marked as stale, and should have been refused",
         (true, Some(max)) if seen.age.is_some_and(|age| age <= max) => "marked as stale, and young enough",
         (false, Some(_)) if seen.age.is_none() => "not marked, and of no known age",
         _ => return None,
@@ -85,6 +84,6 @@ mod tests {
         assert!(violates(serve, Some(MS), true), "young enough, and marked");
         assert!(violates(serve, None, false), "nobody knows, and it is not marked");
         assert!(violates(at_most(MS, OnStale::Refuse), Some(MS * 2), true), "marked, and not refused");
-        assert!(violates(ReadLevel::default(), Some(MS * 2), true));
+        assert!(!violates(ReadLevel::default(), Some(MS * 2), true), "its replica lags");
     }
 }

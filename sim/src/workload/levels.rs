@@ -30,7 +30,7 @@ pub struct LevelCounts {
     pub local: u64,
     /// Local reads with a staleness bound.
     pub bounded: u64,
-    /// Bounded reads that were flagged as stale.
+    /// Reads that were flagged as stale.
     pub stale: u64,
     /// Linearizable reads confirmed by ReadIndex.
     pub read_index: u64,
@@ -111,7 +111,7 @@ impl std::fmt::Display for LevelCounts {
         let Self { local, bounded, stale, read_index, heartbeat, lease } = self;
         write!(
             f,
-            "{local} local, {bounded} bounded ({stale} marked stale), {read_index} by read index, {heartbeat} by heartbeat, {lease} \
+            "{local} local, {bounded} bounded, {stale} of both marked stale, {read_index} by read index, {heartbeat} by heartbeat, {lease} \
              by lease"
         )
     }

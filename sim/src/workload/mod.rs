@@ -474,6 +474,10 @@ impl Worker {
             });
             let age = self.levels.age(answer.age(row, 0));
             let stale = status == ValueStatus::Stale;
+            if stale && self.shared.fault_free && level == ReadLevel::default() {
+                let message = format!("key {key} is stale: {:?}", answer.stats());
+                violations.push(Violation { checker: "nothing is unavailable in a calm cluster", message });
+            }
             self.shared.trace.note(format_args!("saw c{} {key} {seen_row:?} {age:?} {stale}", self.number));
             *rows_read += 1;
             answered = true;

@@ -239,7 +239,8 @@ impl TtlWriter {
         };
         let columns: Vec<_> = answer.columns().collect();
         let status = columns[0].status(0);
-        if status == ValueStatus::Unavailable {
+        // A stale row does not show whether it is missing or has expired.
+        if matches!(status, ValueStatus::Unavailable | ValueStatus::Stale) {
             return;
         }
         let age = match level {

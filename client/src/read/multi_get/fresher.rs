@@ -1,5 +1,7 @@
 //! Looks for a fresher replica after one has reported that it lags.
 //!
+//! Rows keep their `stale` flag unless a healthy replica has answered with nothing newer.
+//!
 //! The nearest replica is asked first even when it is known to lag. That costs a round trip within the zone, but every
 //! read holds a fallback before it depends on another zone, and the first read after recovery is local again.
 
@@ -10,7 +12,7 @@ use std::time::Duration;
 
 use stoa_env::BootTime;
 use stoa_protocol::NodeId;
-use stoa_protocol::read::ReplicaProgress;
+use stoa_protocol::read::{OnStale, ReplicaProgress};
 use stoa_protocol::row_block::SubResponseRows;
 
 use super::{MultiGet, ReadContext, Reason, SUB_REQUEST_ATTEMPTS_MAX, State, SubRequest};
@@ -48,8 +50,8 @@ impl SubRequest {
 
 impl MultiGet {
     /// Declares that requests are sent at [`ReadLevel::REPORT_LAG`](stoa_protocol::read::ReadLevel::REPORT_LAG).
-    pub(crate) fn expect_lag_reports(&mut self) {
-        self.reports_lag = true;
+    pub(crate) fn expect_lag_reports(&mut self, on_lag: OnStale) {
+        self.on_lag = Some(on_lag);
     }
 
     /// Takes a response from a lagging replica, or one that competes with such a response.
@@ -58,14 +60,12 @@ impl MultiGet {
         &mut self,
         at: usize,
         request: usize,
-        mut rows: SubResponseRows,
+        rows: SubResponseRows,
         now: BootTime,
         context: &mut ReadContext<'_>,
     ) {
         let (node, took) = (self.requests[request].node, now.since(self.requests[request].sent));
-        // Clear the `stale` flag. To the application it means that a staleness bound was exceeded, and this read has
-        // none.
-        let mut lags = std::mem::take(&mut rows.head.stale);
+        let mut lags = rows.head.stale;
         // In a chained read, later sub-requests take their keys from this response, so half of the time is kept for
         // them.
         let left = self.deadline.since(now) / if self.is_chained { 2 } else { 1 };
@@ -81,10 +81,12 @@ impl MultiGet {
                 routes == own || routes.is_empty() || own.is_empty()
             };
             let order = compare_positions(&best.1, &kept, is_own);
+            let is_stale = lags && kept.head.stale;
             lags |= order == Some(Ordering::Less);
             if lags && order != Some(Ordering::Greater) {
                 (best, loser) = ((loser, kept), node);
             }
+            best.1.head.stale = is_stale;
             // Later searches skip the losing replica for a while, unless it is the nearest. Otherwise every read of a
             // partition without a quorum would go to all of its replicas.
             if context.routes.of(sub_request.partition).first().is_some_and(|nearest| nearest.node != loser) {

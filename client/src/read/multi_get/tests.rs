@@ -497,7 +497,7 @@ fn a_rejection_ends_the_read_with_the_nodes_error() {
 #[test]
 fn the_rows_of_a_lagging_replica_are_no_fallback_for_a_dropped_group() {
     let mut script = Script::new(1);
-    script.read.expect_lag_reports();
+    script.read.expect_lag_reports(OnStale::Serve);
     let mut lagging = answer_of(1);
     lagging.head.stale = true;
     script.step(|read, now, context| read.on_answer(0, vec![Ok(lagging)], now, context));

@@ -386,7 +386,8 @@ async fn default_reads_leave_an_isolated_replica_while_another_is_reachable() {
         for at_least in [None, Some(Position::new())] {
             let options = ReadOptions { deadline: Duration::from_secs(30), at_least, ..ReadOptions::default() };
             let response = shop.view.get(&request, &options).await.unwrap();
-            assert_eq!((response.column("units").unwrap().i64(7), response.is_stale()), (Some(expected), false));
+            assert_eq!(response.column("units").unwrap().i64(7), Some(expected));
+            assert_eq!(response.is_stale(), !unreachable.is_empty());
             assert!(unreachable.is_empty() || response.age_max() > Some(Duration::from_secs(3)));
         }
     }

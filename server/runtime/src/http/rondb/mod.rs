@@ -155,13 +155,16 @@ impl RondbRequest {
         self.caller.context.admit_ahead(sum).await
     }
 
-    /// Fails unless the read is complete. These clients would mistake the nulls of an unavailable partition for missing
-    /// rows.
+    /// Fails unless the read is complete and current. These clients would mistake the nulls of an unavailable partition
+    /// for missing rows, and have no status for stale values.
     async fn read(&self, open: &OpenView, rows: &Rows) -> Result<ViewAnswer, RondbError> {
         let options =
             ReadOptions { deadline: self.caller.context.time_left(DEADLINE_DEFAULT)?, ..ReadOptions::default() };
         let answer = self.caller.get(open, rows, &options).await?;
         match answer.failure() {
+            _ if answer.is_stale() => {
+                Err(Reason::Read.of(format!("no replica with current rows of {} is reachable", open.view.plan().name)))
+            }
             _ if answer.is_complete() => Ok(answer),
             Some(error) => Err(Problem::from(error.clone()).into()),
             None => Err(Reason::Read.of(format!("timed out reading some rows of {}", open.view.plan().name))),
