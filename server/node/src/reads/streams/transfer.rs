@@ -322,8 +322,8 @@ mod tests {
     #[test]
     fn a_node_is_given_up_only_after_failing_for_some_time() {
         let mut failures = Failures::default();
-        let mut fails_at = |seconds| failures.add(NodeId(1), BootTime(0).plus(Duration::from_secs(seconds)));
-        assert_eq!([0, 19, 20, 70, 200, 220].map(&mut fails_at), [false, false, true, true, false, true]);
+        let fails_at = |seconds| failures.add(NodeId(1), BootTime(0).plus(Duration::from_secs(seconds)));
+        assert_eq!([0, 19, 20, 70, 200, 220].map(fails_at), [false, false, true, true, false, true]);
     }
 
     #[test]
