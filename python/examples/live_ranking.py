@@ -118,8 +118,8 @@ def requests_of(purchases: pd.DataFrame, candidates: pd.Index) -> pd.DataFrame:
 
 
 def offline_features(view: stoa.View, labels: pd.DataFrame) -> np.ndarray:
-    # Without `strictly_before`, each purchase would be in its own features. The catalog has no event times.
-    rows = view.training_set(labels, time="at", strictly_before=True, current_values=True).to_pandas()
+    # The catalog has no event times.
+    rows = view.training_set(labels, time="at", current_values=True).to_pandas()
     return np.asarray(rows[list(view.features)].astype("float32"))
 
 

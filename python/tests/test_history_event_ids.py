@@ -37,7 +37,9 @@ def events(*numbers, days=None):
 
 
 def train(view, days=0, name="total", **options):
-    return view.training_set({"id": [1], "t": [NOW - timedelta(days)]}, time="t", **options).to_arrow()[name][0].as_py()
+    """For a label just after the events of that day."""
+    labels = {"id": [1], "t": [NOW - timedelta(days, milliseconds=-1)]}
+    return view.training_set(labels, time="t", **options).to_arrow()[name][0].as_py()
 
 
 @pytest.mark.full

@@ -270,7 +270,7 @@ def test_an_export_has_the_types_of_to_pandas(here, monkeypatch):
 
 def test_categoricals_keep_their_values_when_exported_and_saved(client, define):
     group, view = define({"x": "Int64"}, event_time="t", history=True)
-    group.write({"id": [1], "t": [NOON], "x": [1]})
+    group.write({"id": [1], "t": ["2024-01-01"], "x": [1]})
     values = pd.DataFrame({"big": pd.array([BIG, None]), "small": [1, 2], "flag": pd.array([True, None])}).assign(
         bin=pd.interval_range(0, 2), month=pd.period_range("2024", periods=2, freq="M"), wait=pd.Timedelta("1s")
     )

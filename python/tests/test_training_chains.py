@@ -73,8 +73,7 @@ def test_training_follows_each_link_at_the_time_of_its_label(client, view, monke
     assert client.training_set(training.name).to_arrow() == training.to_arrow()
 
     labels = {"buyer": 1, "article": 1, "t": [day(2), day(4), day(5)]}
-    with pytest.warns(UserWarning, match="leakage in spent, recent: 1 of 3"):
-        assert view.training_set(labels, "t", wait=False).to_arrow()["spent"].to_pylist() == [1, 1, 2]
+    assert view.training_set(labels, "t", wait=False).to_arrow()["spent"].to_pylist() == [None, 1, 2]
     assert view.training_set(labels, "t", strictly_before=True).to_arrow()["spent"].to_pylist() == [None, 1, 1]
     with pytest.warns(UserWarning, match="nearly all"):
         report = view.training_set({"buyer": range(30), "article": 5, "t": day(9)}, "t", wait=False).report

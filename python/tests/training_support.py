@@ -9,6 +9,7 @@ from stoa.offline._queries.visibility import Visibility
 from stoa.offline._tables.pins import Pin
 from stoa.offline._training.duckdb_job import DuckDBJob
 from stoa.offline._training.join import features_of
+from stoa.offline._training.leaks import leaks_of
 
 
 def view_of(*tables, keys=None):
@@ -36,7 +37,7 @@ def times(microseconds):
 
 
 class Joiner:
-    """`report` is that of the last join."""
+    """`report` and the messages in `leaks` are those of the last join. It includes the events at a label's time."""
 
     def __init__(self, spark):
         self.spark = spark
@@ -53,6 +54,7 @@ class Joiner:
         visibility = replace(Visibility.of(view, as_served=as_served, **options), now_us=now_us)
         joined = job.join(view, pins, visibility)
         self.report = job.diagnose(pins, visibility) if diagnose else joined.report
+        self.leaks = [leak.message for leak in leaks_of(view, self.report, None, visibility)]
         self.checksum, result = joined.checksum, job.result(None, None)
         if not self.spark:
             return result.to_arrow()

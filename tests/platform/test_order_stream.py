@@ -103,7 +103,7 @@ def check_training(cluster, sql, name, aggregates):
     columns = ", ".join(f"{AGGREGATES[each][1]} OVER so_far AS {each}" for each in aggregates)
     sql.execute(f"""
         CREATE OR REPLACE TABLE expected AS
-        SELECT DISTINCT ON ({key}, ms) {key}, epoch_ms(ms) AT TIME ZONE 'UTC' AS t, {columns} FROM lines
+        SELECT DISTINCT ON ({key}, ms) {key}, epoch_ms(ms + 1) AT TIME ZONE 'UTC' AS t, {columns} FROM lines
         WINDOW so_far AS (PARTITION BY {key} ORDER BY ms) QUALIFY order_id % 20 = 0""")
     labels = sql.sql(f"SELECT {key}, t FROM expected").to_arrow_table()
     sql.register("trained", cluster.client().view(f"{view}@1").training_set(labels, time="t").to_arrow())

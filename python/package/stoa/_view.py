@@ -13,6 +13,7 @@ from weakref import WeakValueDictionary
 from . import _greenlets, _native
 from ._answer import Answer
 from ._columns import index_of
+from ._consequences import Accept
 from ._file_options import FileOptions, labels_with
 from ._imports import importing
 from ._inputs import request_inputs
@@ -145,6 +146,7 @@ class View(Handle[_native.View]):
         delay: timedelta | str | Mapping[Any, timedelta | str] | None = None,
         current_values: bool | Iterable[Any] = False,
         name: str | None = None,
+        accept: Accept = (),
         accept_gaps: bool = False,
         wait: bool = True,
         memory_limit: int | str | None = None,
@@ -158,12 +160,14 @@ class View(Handle[_native.View]):
             The result of `Group.history.read` also works.
         time: the name of the time column. Times without a zone are UTC.
         as_served: use only the values that had arrived by then, as an online read would have.
-        strictly_before: leave out events at exactly a label's time, such as the label's own event.
+        strictly_before: leave out events at exactly a label's time, such as the label's own row. Feature groups with
+            aggregates always do, except as served.
         delay: use events only after this pipeline latency, such as "5m". A dict sets it by feature group, with "*" for
             all others. Windows and TTLs are still measured from the label's time.
         current_values: give all labels the current values of the feature groups without an event time, or of the
             listed ones.
         name: save the set, so that `Client.training_set` and a repeated call return the same rows.
+        accept: "label-leak" returns the set although a leak was detected. Otherwise that raises `Unaccepted`.
         accept_gaps: continue although a history has open gaps.
         wait: first wait until the archiver has every acknowledged write.
         memory_limit: for DuckDB, in bytes or as in "8GiB". Default: 4 GiB, or half of the machine's memory if less.
@@ -183,6 +187,7 @@ class View(Handle[_native.View]):
             strictly_before=strictly_before,
             delay=delay,
             current_values=current_values,
+            accept=accept,
         )
         return training.build(self._link, self, labels_with(labels, file_options), time, options)
 

@@ -4,6 +4,7 @@ use clap::Args;
 use serde::Serialize;
 use stoa_runtime::cli::Connect;
 
+use crate::common::accept::AcceptArgs;
 use crate::common::file_format::FileFormatArgs;
 use crate::common::python::{check_installed, execute, job};
 
@@ -31,7 +32,8 @@ pub struct TrainingSetCommand {
     /// Use only the values that had arrived by each label's time, as an online read would have.
     #[arg(long, requires = "view")]
     as_served: bool,
-    /// Leave out events at exactly a label's time, such as the label's own event.
+    /// Leave out events at exactly a label's time, such as the label's own row. Feature groups with aggregates always
+    /// do, except with --as-served.
     #[arg(long, requires = "view")]
     strictly_before: bool,
     /// Use events only after this pipeline latency, such as 5m, for all feature groups or for one; may be repeated.
@@ -41,6 +43,9 @@ pub struct TrainingSetCommand {
     #[arg(long, value_name = "GROUP,...", num_args = 0..=1, require_equals = true, value_delimiter = ',')]
     #[arg(requires = "view")]
     current_values: Option<Vec<String>>,
+    #[command(flatten)]
+    #[serde(flatten)]
+    accept: AcceptArgs,
     /// Continue even if a history has open gaps.
     #[arg(long)]
     accept_gaps: bool,
@@ -65,14 +70,11 @@ pub struct TrainingSetCommand {
 
 impl TrainingSetCommand {
     pub fn run(self) -> anyhow::Result<u8> {
-        if self.strictly_before || !self.delay.is_empty() || self.current_values.is_some() {
-            // An older package would ignore these options.
-            check_installed("offline/_visibility.py")?;
-        }
         if let Some(flag) = self.reading.flags().first() {
             anyhow::ensure!(self.labels.is_some(), "{flag} needs a file of labels");
-            check_installed("_file_options.py")?;
         }
+        // An older package would return leaks, and ignore options.
+        check_installed("offline/_training/leaks.py")?;
         execute(&self.connect, job("training_set", &self)?)
     }
 }

@@ -2,11 +2,14 @@
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any
 
 from ...errors import InvalidInput
+
+INSTANT_US = 1
+"""The delay that leaves out exactly the events at a label's own time."""
 
 _OTHERS = "*"
 _UNITS_US = {"us": 1, "ms": 10**3, "s": 10**6, "m": 60 * 10**6, "h": 3600 * 10**6, "d": 86_400 * 10**6}
@@ -39,6 +42,16 @@ class Visibility:
         """Parses the options of `View.training_set`. Different ways to write the same options give equal results."""
         current = _current_groups(view, current_values)
         return Visibility(bool(as_served), bool(strictly_before), _delays_us(view, delay, current), current)
+
+    def before_own_events(self, groups: Iterable[str]) -> Visibility:
+        """Leaves out the events of these feature groups at a label's own time, unless an option decides that.
+
+        It is a delay, so that a recipe records it in a form that every release joins in the same way.
+        """
+        if self.as_served or self.strictly_before:
+            return self
+        delays_us = {group: INSTANT_US for group in groups if group not in self.current}
+        return replace(self, delays_us=delays_us | self.delays_us)
 
     def lag_us(self, group: str) -> int:
         """How long before the read time the cutoff is."""

@@ -19,7 +19,7 @@ from .._tables.outages import outages_of
 from .._tables.pins import Pin
 from .._tables.state import format_time
 from .._tables.table import Table
-from .._training.build import Options, _check_gaps, _groups_of, authorize
+from .._training.build import Options, _check_gaps, _groups_of, authorize, groups_with_aggregates
 from .._training.join import _FUTURE_US_MAX
 from .._training.label_values import TIME_US_MIN
 from .._training.time_option import Time, parse_time
@@ -50,6 +50,7 @@ def build(link: Link, view: View, request: Request, options: Options) -> Any:
         tables = current_tables(link, _groups_of(definition), wait=options.wait, meter=meter)
     # The definition is fetched after the tables, so that its types are wide enough for all their rows.
     definition = view._open().definition()
+    visibility = visibility.before_own_events(groups_with_aggregates(tables))
     if not options.accept_gaps:
         _check_gaps(tables)
         if options.as_served:

@@ -14,7 +14,7 @@ from ..._terminal import join_lines
 from .._tables.schema import TIME
 from .._tables.state import HistoryGap
 from .._training.export import with_pandas_types
-from .._training.join import TrainingReport, _names_by_value
+from .._training.join import TrainingReport, names_by_value
 from .._training.spooled_rows import SpooledRows
 from .._training.training_set import feature_matrix
 
@@ -43,7 +43,7 @@ class ScoringReport:
             f"scoring set of {self.view} at {self.at:%Y-%m-%dT%H:%M:%SZ}: {self.rows:,} row{'s' * (self.rows != 1)}",
             f"  keys from {', '.join(self.keys_from)}",
         ]
-        for count, names in sorted(_names_by_value(self.missing).items(), reverse=True):
+        for count, names in sorted(names_by_value(self.missing).items(), reverse=True):
             lines.append(f"  {count:,} ({count / self.rows:.1%}) without a feature row: {names}")
         lines += [f"  gap in {group} {gap}" for group, gaps in self.gaps.items() for gap in gaps]
         return join_lines(lines)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from ... import _native
 from ..._columns import is_spark_frame
+from ..._consequences import Accept, require
 from ..._file_options import LabelFile
 from ..._group import Group
 from ..._link import Link
@@ -20,7 +21,7 @@ from ..._terminal import print_line, print_text
 from ..._view import View
 from ...errors import Conflict, Forbidden, InvalidInput, NotFound
 from .._erasure.pending_erasures import hide_erased
-from .._queries.visibility import Visibility, delay_of_flags
+from .._queries.visibility import INSTANT_US, Visibility, delay_of_flags
 from .._tables.locate import current_tables, reported_table, statuses_of
 from .._tables.outages import outages_of, reported_gaps
 from .._tables.pins import Pin
@@ -30,9 +31,10 @@ from .._tables.table import Table
 from . import named
 from .duckdb_job import DuckDBJob
 from .export import absolute_path
-from .history_labels import LabelSource, OwnRows, check_history_labels, try_record_export
+from .history_labels import LabelSource, check_history_labels, own_rows_group, try_record_export
 from .job import Job
 from .labels import SavedLabels
+from .leaks import leaks_of
 from .log_training_set import LogJob, LogTrainingSet, is_log
 from .named import Recipe, SavedTrainingSet
 from .roles import direct_view, roles_of
@@ -61,6 +63,7 @@ class Options:
     strictly_before: bool = False
     delay: Any = None
     current_values: Any = False
+    accept: Accept = ()
 
     def visibility(self, view: Mapping[str, Any]) -> Visibility:
         return Visibility.of(
@@ -75,7 +78,7 @@ class Options:
 def build(link: Link, view: View, labels: Any, time: str, options: Options) -> Any:
     definition = authorize(view, as_served=options.as_served)
     visibility = options.visibility(definition)
-    own_rows = check_history_labels(labels, definition, time, visibility)
+    check_history_labels(labels, definition)
     source = LabelSource.of(labels, definition)
     if isinstance(labels, LogTrainingSet):
         labels, source = labels._as_labels(definition), labels._source
@@ -84,10 +87,11 @@ def build(link: Link, view: View, labels: Any, time: str, options: Options) -> A
         if saved := _find_saved(link, name):
             recipe = Recipe.read(saved)
             _check_same_request(saved, recipe, definition, time, visibility, job)
-            return _rejoin(link, saved.name, replace(recipe, source=source or recipe.source), definition, job, own_rows)
+            return _rejoin(link, saved.name, replace(recipe, source=source or recipe.source), definition, job)
         tables = current_tables(link, _groups_of(definition), wait=options.wait, meter=meter)
         # The definition is fetched after the tables, so that its types are wide enough for all their rows.
         definition = view._open().definition()
+        visibility = visibility.before_own_events(groups_with_aggregates(tables))
         if visibility.current:
             visibility = replace(visibility, now_us=link.connection().for_project_or_mirror(view.name).now_us())
         if not options.accept_gaps:
@@ -104,12 +108,14 @@ def build(link: Link, view: View, labels: Any, time: str, options: Options) -> A
         joined = job.join(definition, pins, visibility)
         # The join may have moved to a newer version of a table.
         _check_retention(tables, job, visibility)
+        leaks = leaks_of(definition, joined.report, own_rows_group(labels, definition, time, visibility), visibility)
+        require(leaks, options.accept)
         # Warnings come before saving, so that one that is turned into an error leaves the name free.
-        _warn(job, pins, visibility, name, own_rows, stacklevel=4)
+        _warn(job.diagnose(pins, visibility)._null_warnings(), name, stacklevel=4)
         if name:
             own = [table for group, table in tables.items() if group.partition("/")[0] == name.partition("/")[0]]
-            recipe = replace(Recipe.of(definition, time, visibility, pins, joined), source=source)
-            named.save(link, name, recipe, job, [*own, *tables.values()][0])
+            recipe = Recipe.of(definition | {"accepts_leaks": bool(leaks)}, time, visibility, pins, joined)
+            named.save(link, name, replace(recipe, source=source), job, [*own, *tables.values()][0])
         return _result(link, job, definition, name, source)
 
 
@@ -189,6 +195,11 @@ def authorize_history(group: Group, native: _native.Group, features: list[str]) 
             raise
 
 
+def groups_with_aggregates(tables: Mapping[str, Table]) -> list[str]:
+    """A view's definition cannot tell, because a grant hides aggregates."""
+    return [group for group, table in tables.items() if table.spec.aggregates]
+
+
 def run_command(client: "Client", job: Mapping[str, Any]) -> int:
     target = output_path(job)
     options = Options(
@@ -201,6 +212,7 @@ def run_command(client: "Client", job: Mapping[str, Any]) -> int:
         delay=delay_of_flags(job.get("delay", ())),
         # The flag without a value gives an empty list.
         current_values=job.get("current_values") == [] or job.get("current_values"),
+        accept=job.get("accept", ()),
     )
     if job.get("view"):
         labels = LabelFile(job["labels"], job.get("reading", {}), has_flags=True)
@@ -255,9 +267,7 @@ def _start(view: Mapping[str, Any], labels: Any, time: str, options: Options) ->
             raise
 
 
-def _rejoin(
-    link: Link, name: str, recipe: Recipe, current: Mapping[str, Any], job: Job, own_rows: OwnRows | None = None
-) -> Any:
+def _rejoin(link: Link, name: str, recipe: Recipe, current: Mapping[str, Any], job: Job) -> Any:
     """`current` is the definition of the view that the caller may read."""
     if not _sources_of(recipe.view) <= _sources_of(current):
         raise NotFound(f"{name} cannot be reproduced: {current['name']} was defined again with other features")
@@ -268,25 +278,19 @@ def _rejoin(
     hide_erased(link, tables.values())
     pins = recipe.pins(name, tables)
     joined = job.join(recipe.view, pins, recipe.visibility)
-    erased = recipe.verify(name, tables, joined.checksum, job.table.first_us)
-    _warn(job, pins, recipe.visibility, name, own_rows, stacklevel=5)
+    erased = recipe.verify(name, tables, joined, job.table.first_us)
+    report = job.diagnose(pins, recipe.visibility)
+    # Earlier releases saved a set with a leak without asking.
+    leaks = [] if recipe.view.get("accepts_leaks") else leaks_of(recipe.view, report, None, recipe.visibility)
+    _warn([*(leak.message for leak in leaks), *report._null_warnings()], name, stacklevel=5)
     result = _result(link, job, recipe.view, name, recipe.source)
     result._erased_groups = erased
     return result
 
 
-def _warn(
-    job: Job,
-    pins: Mapping[str, Pin],
-    visibility: Visibility,
-    name: str | None,
-    own_rows: OwnRows | None,
-    *,
-    stacklevel: int,
-) -> None:
+def _warn(messages: list[str], name: str | None, *, stacklevel: int) -> None:
     saved = f". {name} keeps its rows, so drop it first or choose another name" if name else ""
-    report = job.diagnose(pins, visibility)
-    for message in report._warnings() + (own_rows.warnings(report, visibility) if own_rows else []):
+    for message in messages:
         warnings.warn(message + saved, stacklevel=stacklevel)
 
 
@@ -313,13 +317,14 @@ def _result(link: Link, job: Job, view: Mapping[str, Any], name: str | None, sou
 def _check_same_request(
     saved: SavedTrainingSet, recipe: Recipe, view: Mapping[str, Any], time: str, visibility: Visibility, job: Job
 ) -> None:
+    excluded = [group for group, delay_us in recipe.visibility.delays_us.items() if delay_us == INSTANT_US]
     if saved.view != view["name"]:
         difference = f"the view {saved.view}"
     elif is_log(recipe.view) != is_log(view):
         difference = "logged values" if is_log(recipe.view) else "values from history"
     elif recipe.view.get("on_demand") != view.get("on_demand"):
         difference = "other on-demand features"
-    elif (recipe.time, recipe.visibility) != (time, visibility):
+    elif (recipe.time, recipe.visibility) != (time, visibility.before_own_events(excluded)):
         difference = f"time={recipe.time!r}, {recipe.visibility}"
     elif saved.rows != job.table.rows or not job.has_labels(saved.storage, recipe.labels):
         difference = "other labels"

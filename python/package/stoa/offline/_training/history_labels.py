@@ -11,7 +11,6 @@ from ..._native import normalized_name
 from ...errors import Forbidden, InvalidInput, NotFound
 from .._queries.visibility import Visibility
 from .history_rows import HistoryReport, HistoryRows
-from .join import TrainingReport
 from .on_demand import outputs_of
 
 
@@ -34,25 +33,6 @@ class LabelSource:
         return LabelSource(report.group, report.entity, report.keys)
 
 
-@dataclass(frozen=True)
-class OwnRows:
-    """Labels that are known to see their own rows. The join cannot detect that for snapshots and static data."""
-
-    group: str
-    features: list[str]
-
-    def warnings(self, report: TrainingReport, visibility: Visibility) -> list[str]:
-        if any(report.same_time.get(name) or name in report.changed for name in self.features):
-            return []
-        remedy = "pass strictly_before=True, or the pipeline's latency as delay"
-        if self.group in visibility.current:
-            remedy = f"leave it out of current_values, and {remedy}"
-        return [
-            f"possible label leakage: the labels are rows of {self.group}, which the view reads, so each label can see "
-            f"its own row. If the model reads before that row is written, {remedy}"
-        ]
-
-
 def try_record_export(link: Link, group: str, entity: str, path: str) -> bool:
     """Returns whether the entity's erasure receipts will list the file. Older nodes look for a view of that name."""
     with suppress(NotFound, Forbidden):
@@ -62,9 +42,9 @@ def try_record_export(link: Link, group: str, entity: str, path: str) -> bool:
     return False
 
 
-def check_history_labels(labels: Any, view: Mapping[str, Any], time: str, visibility: Visibility) -> OwnRows | None:
-    if (report := _report_of(labels)) is None:
-        return None
+def check_history_labels(labels: Any, view: Mapping[str, Any]) -> None:
+    if _report_of(labels) is None:
+        return
     names = labels.schema.names
     returned = {*(column["name"] for column in view["columns"] if not column.get("hidden")), *outputs_of(view)}
     if taken := {name: f"label_{name}" for name in names if name in returned}:
@@ -72,9 +52,14 @@ def check_history_labels(labels: Any, view: Mapping[str, Any], time: str, visibi
             f"the labels and {view['name']} both have a column {', '.join(taken)}; read the history with "
             f"rename={taken}, or select other features with columns="
         )
-    for group in view["groups"]:
-        if group["name"] == report.group and _sees_own_row(group, report, time, visibility):
-            return OwnRows(report.group, [one["name"] for one in view["columns"] if one["group"] == group["id"]])
+
+
+def own_rows_group(labels: Any, view: Mapping[str, Any], time: str, visibility: Visibility) -> str | None:
+    """The feature group in which labels see their own rows. The join cannot detect that in snapshots or static data."""
+    if report := _report_of(labels):
+        for group in view["groups"]:
+            if group["name"] == report.group and _sees_own_row(group, report, time, visibility):
+                return report.group
     return None
 
 

@@ -35,6 +35,7 @@ from .join_rebuilds import archived_spec, served_views
 from .repeated_keys import RepeatedKeys
 from .rewritten_rows import rewritten_features
 from .roles import Column, Role, hidden_of, roles_of
+from .snapshot_evidence import exceeds
 from .snapshot_periods import has_many_round, is_round, leaking_period_us
 from .taken_rows import TakenRows
 
@@ -47,7 +48,7 @@ _INT64_MIN = f"CAST({-(1 << 63)} AS BIGINT)"
 _TIME_UNITS_US = (86_400 * 10**6, 3600 * 10**6, 60 * 10**6, 10**6, 10**3)
 # With fewer labels, the times could be round by chance.
 _ROUNDED_LABELS_MIN = 30
-_MILLISECOND_US = 1000
+_MILLISECOND_US, _SECOND_US = 1000, 10**6
 # An event at a label's time rounded down to milliseconds is rarely chance, so a share of however few labels is enough.
 # With aggregates it is small, because often only the positive labels are events.
 _SAME_MS_SHARE, _SAME_MS_SHARE_AGGREGATED = 0.5, 0.05
@@ -86,8 +87,8 @@ class TrainingReport:
     late: dict[str, int]
     """By feature: how many of its values arrived after their label's time. Backfilled values are not counted."""
     same_time: dict[str, int] = field(default_factory=dict)
-    """By feature: how many labels used an event at exactly their own time. Without aggregates, a feature group counts
-    only if most labels did, and its rows are not periodic snapshots."""
+    """By feature: how many labels used a row at exactly their own time. A feature group counts only if most labels
+    did, and its rows are not periodic snapshots."""
     mostly_null: dict[str, str] = field(default_factory=dict)
     """For each feature that is null for nearly all labels: the cause and the remedy."""
     rounded_times: dict[str, str] = field(default_factory=dict)
@@ -104,52 +105,23 @@ class TrainingReport:
             (self.late, "with values that arrived later"),
             (self.same_time, "with an event at the label's own time"),
         ):
-            for count, names in sorted(_names_by_value(counts).items(), reverse=True):
+            for count, names in sorted(names_by_value(counts).items(), reverse=True):
                 lines.append(f"  {count:,} ({count / self.rows:.1%}) {what}: {names}")
-        return join_lines([*lines, *(f"  {line}" for line in self._notes())])
-
-    def _warnings(self) -> list[str]:
-        leaks = [
-            f"possible label leakage in {names}: {count:,} of {self.rows:,} labels use an event at exactly their own "
-            "time. If the model reads before that event is written, pass strictly_before=True (--strictly-before), or "
-            "the pipeline's latency as delay (--delay)"
-            for count, names in _names_by_value(self.same_time).items()
-        ]
-        return leaks + self._notes()
-
-    def _notes(self) -> list[str]:
-        changes = [
-            f"possible label leakage in {names}: current_values applies to {group}, which has changed since the "
-            "labels' times; leave it out of current_values (--current-values), and list only static feature groups"
-            for group, names in _names_by_value(self.changed).items()
-        ]
-        return changes + self._rewrite_warnings() + self._rounding_warnings() + self._null_warnings()
-
-    def _rewrite_warnings(self) -> list[str]:
-        return [
-            f"possible label leakage in {names}: rows of {group} changed after the labels' times but kept their event "
-            "time, so the labels get the later values. Load the data into a new version with an event time that every "
-            "update sets, or with none. For labels from while it was served, as_served=True (--as-served) gives the "
-            "values of their time"
-            for group, names in _names_by_value(self.rewritten).items()
-        ]
-
-    def _rounding_warnings(self) -> list[str]:
-        return [
-            f"possible label leakage in {names}: labels use rows from less than {unit} before them, at times that "
-            "look rounded down, as in a snapshot that is dated by the start of its period. Such a row can include the "
-            "label's own event and later ones, even with strictly_before. Unless it has only what was known at its "
-            f"time, pass a delay (--delay) of at least {unit}"
-            for unit, names in _names_by_value(self.rounded_times).items()
-        ]
+        for values, what in (
+            (self.rounded_times, "event times that look rounded down to {}"),
+            (self.changed, "current values of {}, which has changed"),
+            (self.rewritten, "rows of {} that were updated in place"),
+        ):
+            lines += [f"  {what.format(value)}: {names}" for value, names in names_by_value(values).items()]
+        return join_lines([*lines, *(f"  {line}" for line in self._null_warnings())])
 
     def _null_warnings(self) -> list[str]:
         return [
-            f"nearly all values of {names} are null: {why}" for why, names in _names_by_value(self.mostly_null).items()
+            f"nearly all values of {names} are null: {why}" for why, names in names_by_value(self.mostly_null).items()
         ]
 
 
-def _names_by_value(values: Mapping[str, Any]) -> dict[Any, str]:
+def names_by_value(values: Mapping[str, Any]) -> dict[Any, str]:
     """Leaves out zeros."""
     names: dict[Any, list[str]] = {}
     for name, value in values.items():
@@ -398,6 +370,10 @@ class _Source:
 
     def taken_rows(self, joined: str, key: list[str]) -> TakenRows:
         return TakenRows(self._engine, self._pin, self._all_rows, self._labels.relation, joined, key)
+
+    def written_columns(self, rows: Sequence[tuple[FeatureSet, str]]) -> list[str]:
+        """The names in the history of the chosen features."""
+        return [self._columns[at].name for features, _ in rows for at in features.positions]
 
     def rewritten(self, taken: TakenRows, features: FeatureSet, chosen: str, is_late: str) -> list[int]:
         """See `rewritten_features`."""
@@ -662,6 +638,7 @@ class _Projection:
         """Whether the rows that `matches` labels take at exactly their time may be those labels' own events."""
         source = self._may_leak[head]
         if source.has_aggregates:
+            # Only the named sets of earlier releases have such matches.
             return True
         if matches * 2 <= self._labels.rows:
             return False
@@ -698,7 +675,9 @@ class _Projection:
         units = self._millisecond_units(totals) | self._common_units(result, totals)
         for head, role in self._checked.items():
             if has_many_round(totals[f"_round_{head}"], totals[f"_found_{head}"]):
-                period_us = leaking_period_us(taken[head], self._chosen[role].rows[0][1], f"_round_{head}")
+                source, rows, _ = self._chosen[role]
+                columns = None if source.has_aggregates else source.written_columns(rows)
+                period_us = leaking_period_us(taken[head], rows[0][1], f"_round_{head}", columns)
                 if period_us > units.get(head, 0):
                     units[head] = period_us
         return {name: format_duration(units[head]) for name, (head, _) in self._origins.items() if head in units}
@@ -717,9 +696,13 @@ class _Projection:
         units = {head: unit for head in self._may_leak if (unit := totals.get(f"_unit_{head}", 0)) > 1}
         if not units or self._labels.rows < _ROUNDED_LABELS_MIN:
             return {}
-        within = ", ".join(f"count_if(_age_{head} BETWEEN 1 AND {unit - 1})" for head, unit in units.items())
-        counts = dict(zip(units, self._engine.fetch(f"SELECT {within} FROM {result} j")[0], strict=True))
-        return {head: unit for head, unit in units.items() if (counts[head] or 0) >= _ROUNDED_LABELS_MIN}
+        return {head: unit for head, unit in units.items() if self._has_many_within(result, head, unit)}
+
+    def _has_many_within(self, result: str, head: str, unit_us: int) -> bool:
+        """Among many labels, some are within a second of an event by chance, and as many within the next second."""
+        spans = (f"count_if(_age_{head} BETWEEN {start + 1} AND {start + unit_us - 1})" for start in (0, unit_us))
+        within, after = (count or 0 for count in self._engine.fetch(f"SELECT {', '.join(spans)} FROM {result} j")[0])
+        return within >= _ROUNDED_LABELS_MIN and (unit_us > _SECOND_US or exceeds(within, after))
 
     def _add_role(self, role: Role, source: _Source, chosen: Sequence[tuple[FeatureSet, str]]) -> None:
         head = f"r{len(self._relations)}"
@@ -752,7 +735,7 @@ class _Projection:
             self._checked[head] = role
         if chosen and source.may_share_ms:
             # Periodic snapshots are at whole seconds.
-            is_rounded = f"{head}._event % {_MILLISECOND_US} = 0 AND {head}._event % {10**6} <> 0"
+            is_rounded = f"{head}._event % {_MILLISECOND_US} = 0 AND {head}._event % {_SECOND_US} <> 0"
             is_close = f"{head}._event > l._time - {_MILLISECOND_US} AND {head}._event < l._time"
             self._inner.append(f"NOT {head}._deleted AND {is_rounded} AND {is_close} AS _same_ms_{head}")
             self._may_share_ms[head] = source

@@ -80,6 +80,7 @@ class Recipe:
         }
         cluster = next(iter(pins.values())).table.state.cluster
         view = view | {"groups": list(map(portable, view["groups"])), "forgets_deletes": True}
+        view["missing_values"] = _missing_values(joined)
         return Recipe(cluster, view, time, visibility, tables, joined.checksum, joined.report.rows, [])
 
     @staticmethod
@@ -125,11 +126,14 @@ class Recipe:
         keeps = not self.view.get("forgets_deletes")
         return {group: Pin(tables[group], one.order, tuple(one.blocks), keeps) for group, one in self.tables.items()}
 
-    def verify(self, name: str, tables: Mapping[str, Table], checksum: int, first_us: int) -> list[str]:
+    def verify(self, name: str, tables: Mapping[str, Table], joined: Joined, first_us: int) -> list[str]:
         """Warns after an erasure, and raises if a join has chosen other rows for any other reason.
 
-        Returns the feature groups with erasures if the rows have changed.
+        Returns the feature groups with erasures if the rows may have changed.
         """
+        # The checksum stays the same if a label loses the first row of a table, or the only event of its aggregates.
+        saved_missing, missing = self.view.get("missing_values"), _missing_values(joined)
+        has_changed = joined.checksum != self.checksum or saved_missing not in (None, missing)
         states = {group: tables[group].state for group in self.tables}
         erased = [
             group
@@ -142,7 +146,7 @@ class Recipe:
             for group, pinned in self.tables.items()
             if (cutoff := states[group].retained_from_us) is not None and cutoff != pinned.retained_from_us
         }
-        if checksum != self.checksum and (
+        if has_changed and (
             not erased
             or any(
                 self.visibility.cutoff_us(group, first_us) - tables[group].spec.span_us < at
@@ -154,12 +158,12 @@ class Recipe:
         if erased:
             # The checksum is a sum, so an equal one does not prove that no value was erased.
             effect = "if its labels have those keys, their features are now null, but the saved labels still hold them"
-            if checksum != self.checksum and cutoffs:
+            if has_changed and cutoffs:
                 effect += f". Retention of {', '.join(cutoffs)} may also have removed values that it used"
             message = f"keys were erased from {', '.join(erased)} after {name} was saved; {effect}"
             # The stack level points at the caller of `View.training_set` or `Client.training_set`.
             warnings.warn(message, stacklevel=5)
-        return erased if checksum != self.checksum else []
+        return erased if has_changed or (missing and saved_missing is None) else []
 
 
 def full_name(name: str, view: str) -> str:
@@ -273,6 +277,10 @@ def drop(link: Link, name: str) -> None:
     if is_foreign:
         message = f"kept the files in {saved.location}, which another cluster saved; delete them if it no longer exists"
         warnings.warn(message, stacklevel=3)
+
+
+def _missing_values(joined: Joined) -> int:
+    return sum(joined.report.missing.values())
 
 
 def _delete(storage: Storage, paths: list[str]) -> None:

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from .._engines.engine import Engine, same_keys
-from .._queries.visibility import Visibility, format_duration
+from .._queries.visibility import INSTANT_US, Visibility, format_duration
 from .._tables.pins import Pin, retry_lost_files
 from .._tables.schema import GroupSpec, decode_supplied
 from .._tables.segments import Span, condition, span_of_block
@@ -175,9 +175,9 @@ class _Diagnosis:
         if first_us is None or first_us > read_us:
             return f"the rows of {group} arrived after the labels or were backfilled; train without as_served"
         if first_us > visibility.cutoff_us(group, label.time_us):
-            if group in visibility.delays_us:
+            if visibility.delays_us.get(group, 0) > INSTANT_US:
                 return f"the delay of {group} excludes all events of these keys; shorten it"
-            return f"strictly_before excludes the first event of these keys; {self._backfill('earlier values')}"
+            return f"the first event of these keys is at the label's own time; {self._backfill('earlier values')}"
         offline = ", or it was offline" * visibility.as_served
         return (
             f"a replacing load, rollback or restore had removed these keys from {group}{offline}; "

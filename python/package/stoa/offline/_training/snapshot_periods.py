@@ -1,15 +1,18 @@
 """Finds rows that are dated by the start of a period, such as daily snapshots, and that labels take within it.
 
 Such a row usually covers its whole period, and with it the label's outcome. The period is inferred from the event
-times, in any time zone. Arrival times can show that the rows are known from the start of their period.
+times, in any time zone. Arrival times, or the evidence of `snapshot_evidence`, can show that the rows are known from
+the start of their period.
 """
 
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import closing
 from datetime import date, timedelta
 from math import gcd
 from typing import NamedTuple
 
+from .snapshot_evidence import SnapshotEvidence
 from .taken_rows import TakenRows
 
 _SECOND_US = 10**6
@@ -75,21 +78,26 @@ def has_many_round(round_labels: int, labels_with_rows: int) -> bool:
     return round_labels >= max(_LABELS_MIN, _ROUND_SHARE_MIN * labels_with_rows)
 
 
-def leaking_period_us(taken: TakenRows, chosen: str, condition: str) -> int:
+def leaking_period_us(taken: TakenRows, chosen: str, condition: str, columns: Sequence[str] | None) -> int:
     """The delay that keeps labels out of the periods of their rows, or 0 if none is needed.
 
-    `condition` selects the joined rows for which `is_round` holds.
+    `condition` selects the joined rows for which `is_round` holds. `columns` are the features in the history, or None
+    if the rows are aggregated events, which are never known from the start of their period.
     """
     sample = taken.store_sample(chosen, condition)
     labels = [_Label(*row) for row in taken.engine.fetch(f"SELECT _time, _event, _arrival FROM {sample} s")]
     starts = [one.event_us for one in labels if not one.event_us % _MINUTE_US]
-    if 2 * len(starts) > len(labels):
-        period, delay_us = _period_of(_gaps(taken, sample), set(starts))
-    else:
-        period, delay_us = _Period(_SECOND_US), _SECOND_US
-    taken.engine.drop(sample)
+    period, delay_us, is_periodic = _Period(_SECOND_US), _SECOND_US, False
+    if has_minutes := 2 * len(starts) > len(labels):
+        period, delay_us, is_periodic = _period_of(_gaps(taken, sample), set(starts))
     within = [one for one in labels if one.time_us - one.event_us < period.length_us(one.event_us)]
-    return delay_us if len(within) >= _LABELS_MIN and not _arrive_first(within, period) else 0
+    leaks = len(within) >= _LABELS_MIN and not _arrive_first(within, period)
+    if leaks and has_minutes and columns is not None:
+        with closing(SnapshotEvidence(taken, sample, period.longest_us)) as evidence:
+            is_chance = not is_periodic and evidence.labels_meet_rows_by_chance()
+            leaks = not (is_chance or evidence.rows_precede_outcomes(columns))
+    taken.engine.drop(sample)
+    return delay_us if leaks else 0
 
 
 def _arrive_first(labels: Sequence[_Label], period: _Period) -> bool:
@@ -115,16 +123,21 @@ def _gaps(taken: TakenRows, sample: str) -> dict[int, int]:
     return dict(taken.engine.fetch(f"{counts} ORDER BY _count DESC, _gap LIMIT {_GAPS_MAX}"))
 
 
-def _period_of(gaps: dict[int, int], starts: set[int]) -> tuple[_Period, int]:
-    """The period between most of a key's rows, or else the precision of the times. Also returns its greatest length."""
+def _period_of(gaps: dict[int, int], starts: set[int]) -> tuple[_Period, int, bool]:
+    """The period between most of a key's rows, or else the precision of the times.
+
+    Also returns its greatest length, and whether it is the former.
+    """
     counts: Counter[_Period | None] = Counter()
     for gap_us, count in gaps.items():
         counts[_period_of_gap(gap_us)] += count
-    period = next((one for one, count in counts.items() if 2 * count > counts.total()), None) or _precision_of(starts)
+    usual = next((one for one, count in counts.items() if 2 * count > counts.total()), None)
+    period = usual or _precision_of(starts)
     if period.months and 2 * sum(_local_date(one).day == 1 for one in starts) <= len(starts):
         # A row that is dated by the last day of its month covers only the rest of that day.
         period = _DAY
-    return period, max([period.longest_us, *(gap_us for gap_us in gaps if _period_of_gap(gap_us) == period)])
+    longest_us = max([period.longest_us, *(gap_us for gap_us in gaps if _period_of_gap(gap_us) == period)])
+    return period, longest_us, period == usual
 
 
 def _period_of_gap(gap_us: int) -> _Period | None:

@@ -1,5 +1,6 @@
 """What the leakage checks examine: a sample of the labels with the rows that they took, and the history of those."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -47,11 +48,18 @@ class TakenRows:
 
     def history(self) -> str:
         """The eligible writes without their values. A write can appear several times."""
+        rows = self._writes([f"{self.engine.microseconds('_arrival_time')} AS _arrival", "_order", "_supplied"])
+        return f"({self._with_commit_times(rows, ['_supplied'])})"
+
+    def values(self, columns: Mapping[str, str]) -> str:
+        """The keys and `_event` of the eligible writes. `columns` maps further names to columns of the history."""
+        return f"({self._writes([f'{self.engine.quote(column)} AS {name}' for name, column in columns.items()])})"
+
+    def _writes(self, more: list[str]) -> str:
         engine, names = self.engine, self.pin.table.spec.keys
         columns = [f"{engine.quote(name)} AS {key}" for name, key in zip(names, self.keys, strict=True)]
-        columns += [f"{engine.microseconds(f'{name}_time')} AS {name}" for name in ("_event", "_arrival")]
-        rows = f"SELECT {', '.join(columns)}, _order, _supplied FROM {self.eligible} h WHERE NOT _deleted"
-        return f"({self._with_commit_times(rows, ['_supplied'])})"
+        columns += [f"{engine.microseconds('_event_time')} AS _event", *more]
+        return f"SELECT {', '.join(columns)} FROM {self.eligible} h WHERE NOT _deleted"
 
     def _with_commit_times(self, rows: str, more: list[str]) -> str:
         if not self.offline_writes:
