@@ -12,7 +12,7 @@ use crate::group::Group;
 use crate::history::{Chunk, chunks};
 use crate::load::{Observed, Options, Outcome};
 
-/// Converts a frame like `Group.write`. Calls `start` with its fingerprint and row count, then `emit` with each batch.
+/// Converts a frame like `Group.write`. Calls `start` with its fingerprints and row count, then `emit` with each batch.
 #[pyfunction]
 pub fn convert_frame(
     group: &Group,
@@ -23,18 +23,21 @@ pub fn convert_frame(
 ) -> PyResult<Outcome> {
     let (py, options, observed) = (batch.py(), Options::of(options)?, Observed::default());
     let checker = (!options.is_copy).then(|| stoa_load::load_checker(&group.group, options.replace));
-    let (group, request) = (group.group.definition(), options.request()?);
+    let (group, request, is_copy) = (group.group.definition(), options.request()?, options.is_copy);
     with_frame(batch, |frame| {
         let opened = py.detach(|| {
             let mut conversion = Conversion::of_frame(frame, group, &request)?;
             conversion.set_checker(checker.unwrap_or_default());
-            Ok::<_, LoadFailure>((conversion.fingerprint()?, conversion))
+            if is_copy {
+                conversion.set_sequence();
+            }
+            Ok::<_, LoadFailure>((conversion.fingerprints()?, conversion))
         });
-        let (fingerprint, conversion) = match opened {
+        let ([dated, undated], conversion) = match opened {
             Ok(opened) => opened,
             Err(failure) => return Ok(observed.outcome(Err(failure), &options)),
         };
-        start.call1((fingerprint, conversion.rows_total()))?;
+        start.call1((dated, undated, conversion.rows_total()))?;
         let mut emitted = Ok(());
         let result = py.detach(|| {
             conversion.run(&observed, |batch| {

@@ -216,7 +216,7 @@ def test_an_interrupted_load_is_completed_before_later_changes(define):
         group.write("t", changes=True, rows_per_batch=1, progress=interrupt)
     assert len(stored(group)) > 1
     table.delete("id >= 0")
-    report = group.write("t", changes=True)
+    report = group.write("t", changes=True, max_shrink=1)
     assert report.rows_removed == 5_000
     assert "first completed the interrupted load of version 1: 5000 rows" in str(report)
     assert stored(group) == {-1: 1}
@@ -292,6 +292,19 @@ def test_changes_need_a_starting_point_if_there_are_rows(define):
 
 
 @full
+@pytest.mark.parametrize("online", [True, pytest.param(False, marks=full)])
+def test_changes_remove_most_rows_only_once_that_is_accepted(define, online):
+    group, view = define(X, history=True, online=online)
+    table = put(id=[1, 2, 3], x=[1, 2, 3])
+    group.write("t", changes=True)
+    table.delete("id > 1")
+    for dry_run in (True, False):
+        with pytest.raises(stoa.Unaccepted, match="remove 2 of the table's 3 rows") as refused:
+            group.write("t", changes=True, dry_run=dry_run)
+    assert stored(group) == {1: 1, 2: 2, 3: 3} if online else trained(view, 1, 2) == [1, 2]
+    assert group.write("t", changes=True, accept=refused.value.accept).rows_removed == 2
+
+
 def test_typed_partitions_added_columns_and_an_empty_table(define):
     group, _ = define({"day": "Date", "on": "Bool", "tags": "Json"}, event_time="at")
     rows = {"id": [1], "at": ago(1), "day": [NOW.date()], "on": [True], "unused": [0]}
@@ -302,7 +315,7 @@ def test_typed_partitions_added_columns_and_an_empty_table(define):
     assert all(stored(group, name)[1] == rows[name][0] for name in ("at", "day", "on"))
     assert stored(group, "tags") == {1: None, 2: '{"k": {"a": 1}}'}
     table.delete()
-    assert group.write("a b", changes=True).rows_removed == 2
+    assert group.write("a b", changes=True, accept="delete-rows").rows_removed == 2
     assert (stored(group), labels("a b")["id"]) == ({}, [])
 
 
@@ -386,7 +399,7 @@ def test_a_removal_counts_from_its_commit(define, features, online):
     group.write("t", changes=True)
     table.delete("id > 1")
     deleted = datetime.now(UTC)
-    group.write("t", changes=True)
+    group.write("t", changes=True, max_shrink=1)
     assert (trained(view, 1, 2, at=NOW), trained(view, 1, 2, at=deleted)) == ([1, 2], [1, None])
     put(id=[1, 2], x=[0, 20], at=ago(3, 1))
     for _ in range(2):

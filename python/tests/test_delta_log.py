@@ -3,6 +3,7 @@
 import base64
 import io
 import json
+import re
 import shutil
 import struct
 from collections import Counter
@@ -58,12 +59,11 @@ def parquet(**columns):
 
 
 @full
-@pytest.mark.filterwarnings("ignore:(?s).*either can win")
 def test_deletion_vectors_in_a_v2_checkpoint_with_struct_statistics(define):
     extract_tables("features")
     for version in (0, 1):
         Path(f"clustered/_delta_log/{version:020}.json").unlink()
-    group, _ = define({"id": "Int64"}, {"x": "Int64"})
+    group, _ = define({"id": "Int64"}, {"x": "Int64"}, aggregates=[stoa.Aggregate("n", "count", window="1d")])
     kept = {(x, id) for x in [*range(132), 269] for id in range(1000)}
     kept -= {(0, 7)} | {(x, id) for x in range(70, 80) for id in range(0, 1000, 2)}
     assert group.write("clustered", table_version=2, dry_run=True).rows_read == len(kept)
@@ -244,6 +244,23 @@ def test_a_log_on_s3_is_listed_from_the_checkpoint_that_is_needed(monkeypatch):
             recorder.put("t/_delta_log/_last_checkpoint", json.dumps(hint))
             assert versions_and_listings()[:2] == (newest, 1)
 
+        # deltalake, which alone can use a profile, cannot list from a checkpoint.
+        monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+        monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+        monkeypatch.setenv("AWS_PROFILE", "work")
+        Path("keys").write_text("[work]\naws_access_key_id = of-profile\naws_secret_access_key = secret\n")
+        newest = 20_000
+        for version in range(newest - 20, newest + 1):
+            recorder.put(f"t/_delta_log/{version:020}.json", b'{"commitInfo": {}}')
+        for version in (newest - 12, newest - 5):
+            recorder.put(f"t/_delta_log/{version:020}.checkpoint.parquet", checkpoint)
+        recorder.put("t/_delta_log/_last_checkpoint", json.dumps({"version": newest - 5}))
+        assert versions_and_listings() == (newest, 1, False, 0)
+        assert versions_and_listings(since=newest - 10) == (newest, 1, True, 0)
+        assert versions_and_listings(version=3)[:2] == (3, 1)
+        recorder.put("t/_delta_log/_last_checkpoint", json.dumps({"version": newest + 7}))
+        assert versions_and_listings()[:2] == (newest, 1)
+
 
 def test_invalid_rows_are_named_by_key_with_each_cause_once(client, define):
     group, _ = define({"x": "Int8"}, checks=[stoa.Check("positive", "x > 0")])
@@ -274,3 +291,9 @@ def test_a_report_mentions_erasure_only_if_it_blocks_a_row(client, define, rows)
         assert "older" in text and "eras" not in text.lower()
     erased = {key: range(1, rows + 1), "x": range(rows), "at": ago(2) * rows}
     assert "keys that `stoa forget` has erased" in str(group.write(erased))
+    pq.write_table(pa.table({key: [rows], "x": [1], "at": ago(2)}), "erased.parquet")
+    refusal = run(client, "load", group.name, "erased.parquet")
+    text = refusal.stdout + refusal.stderr
+    assert "blocked permanently" in text and not re.search("until|later event time|newer event|history keeps", text), (
+        text
+    )

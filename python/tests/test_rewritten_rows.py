@@ -1,8 +1,6 @@
-"""Rows that change under a constant event time get a warning from `stoa infer` and from training sets."""
+"""Rows that change under a constant event time are refused by training sets, and `stoa infer` avoids such a time."""
 
 import subprocess
-import warnings
-from dataclasses import replace
 from pathlib import Path
 
 import pandas as pd
@@ -90,19 +88,19 @@ def load_twice(group, view):
     return lambda **options: view.training_set(labels, "t", **options).to_arrow()["churned"].to_pylist()
 
 
-def test_the_warning_and_training_as_served(define):
+def test_the_refusal_and_training_as_served(define):
     group, view = define({"churned": "Bool"}, event_time="created_at", history=True)
     churned = load_twice(group, view)
-    with pytest.warns(UserWarning, match=f"leakage in churned: rows of {group.name} changed .* as_served=True"):
-        assert churned() == [True, False]
+    with pytest.raises(stoa.Unaccepted, match=f"leakage in churned: rows of {group.name} changed .* as_served=True"):
+        churned()
     assert churned(as_served=True, wait=False) == [False, False]
 
 
 @pytest.mark.full
-def test_an_offline_only_group_warns(define):
+def test_an_offline_only_group_is_refused(define):
     churned = load_twice(*define({"churned": "Bool"}, event_time="created_at", history=True, online=False))
-    with pytest.warns(UserWarning, match="kept their event time"):
-        assert churned() == [True, False]
+    with pytest.raises(stoa.Unaccepted, match="kept their event time"):
+        churned()
 
 
 @pytest.mark.full
@@ -110,43 +108,37 @@ def test_offline_writes_are_found_on_spark(define, spark):
     group, view = define({"x": "Int8"}, event_time="at", history=True, online=False)
     for x in (1, 2):
         group.write([{"id": 1, "at": CREATED, "x": x}])
-    with pytest.warns(UserWarning, match="kept their event time"):
+    with pytest.raises(stoa.Unaccepted, match="kept their event time"):
         view.training_set(spark.sql("SELECT 1 AS id, TIMESTAMP'2024-02-01' AS t"), "t")
 
 
-def test_inference_warns_and_a_new_version_without_an_event_time_does_not_leak(client):
+def test_an_inferred_group_has_no_event_time_and_does_not_leak(client):
     rows = pd.DataFrame({"id": [1, 2], "created_at": CREATED, "churned": False})
-    options = {"project": "p", "history": True}
-    leakage = 'leakage: .* created_at looks like a creation time.* `event_time` .* "none"'
-    with pytest.warns(UserWarning, match="inferring"), pytest.warns(UserWarning, match=leakage):
-        first = stoa.FeatureGroup.from_frame(rows, "updated_in_place", **options)
-    with pytest.warns(UserWarning, match="inferring"):
-        second = replace(stoa.FeatureGroup.from_frame(rows, first.name, event_time="none", **options), version=2)
-    view = stoa.FeatureView(first.name, project="p", entities=[first.entity], features=[second])
-    client.apply(first.entity, first, second, view)
-    assert load_twice(client.group(second), client.view(view))() == [False, False]
+    with pytest.warns(UserWarning, match="created_at is not used as the event time.* set `event_time` to created_at"):
+        group = stoa.FeatureGroup.from_frame(rows, "updated_in_place", project="p", history=True)
+    view = stoa.FeatureView(group.name, project="p", entities=[group.entity], features=[group])
+    client.apply(group.entity, group, view)
+    assert load_twice(client.group(group), client.view(view))() == [False, False]
 
 
 @pytest.mark.parametrize(
-    ("column", "keys", "given", "warns"),
+    ("column", "keys", "given", "is_used"),
     [
-        ("signed_up_at", [1, 2], None, True),
-        ("Registration Time", [1, 2], None, True),
+        ("signed_up_at", [1, 2], None, False),
+        ("Registration Time", [1, 2], None, False),
         ("created_at", [1, 1], None, False),
-        ("created_at", [1, 2], "created_at", False),
-        ("modified_at", [1, 2], None, False),
-        ("last_opened_at", [1, 2], None, False),
+        ("created_at", [1, 2], "created_at", True),
+        ("modified_at", [1, 2], None, True),
+        ("last_opened_at", [1, 2], None, True),
     ],
 )
-def test_inference_warns_only_about_a_guessed_creation_time_of_unique_keys(column, keys, given, warns):
+def test_inference_uses_a_creation_time_only_if_it_is_told_to(column, keys, given, is_used):
     rows = pd.DataFrame({"id": keys, column: [CREATED, CREATED + pd.Timedelta(days=1)], "x": 1})
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        assert stoa.FeatureGroup.from_frame(rows, "g", project="p", event_time=given).event_time
-    assert any(str(one.message).startswith("possible label leakage") for one in caught) == warns
+    with pytest.warns(UserWarning, match="inferring"):
+        assert bool(stoa.FeatureGroup.from_frame(rows, "g", project="p", event_time=given).event_time) == is_used
 
 
-def test_the_command_warns_and_succeeds():
+def test_the_command_explains_its_choice_and_succeeds():
     Path("a.csv").write_text("id,created_at,x\n1,2024-01-01 10:11:12,1\n")
     ended = subprocess.run([PROGRAM, "infer", "a.csv"], text=True, capture_output=True, check=True)
-    assert "warning: possible label leakage: the guessed event time created_at" in ended.stderr
+    assert "event_time" not in ended.stdout and "set --event-time to created_at" in ended.stderr

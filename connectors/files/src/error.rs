@@ -228,3 +228,8 @@ impl LoadError {
         }
     }
 }
+
+pub(crate) fn spill_failed(error: std::io::Error) -> LoadError {
+    let why = format!("cannot use a temporary file: {error}; set TMPDIR to a directory with more space");
+    LoadError::Csv { path: std::env::temp_dir(), why }
+}

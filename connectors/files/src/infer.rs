@@ -14,6 +14,7 @@ use std::path::Path;
 use stoa_protocol::limits::KEY_COLUMNS_MAX;
 use stoa_protocol::{Feature, FeatureGroup, FeatureType, KeyType, Unit};
 
+use self::creation_time::is_creation_time;
 pub use self::input::InferInput;
 use self::input::{Column, InferredColumns};
 use self::names::{Name, name_columns, valid_name};
@@ -68,8 +69,6 @@ pub struct Inferred {
     pub notes: Vec<String>,
     /// Why a load would not keep every row.
     pub problems: Vec<String>,
-    /// Guesses under which a load succeeds, but training sets can be wrong.
-    pub warnings: Vec<String>,
 }
 
 impl Inferred {
@@ -92,7 +91,6 @@ impl Inferred {
             "map": Value::from_iter(self.map.iter().map(|one| (one.column.as_str(), one.name.as_str()))),
             "notes": self.notes,
             "problems": self.problems,
-            "warnings": self.warnings,
         })
     }
 }
@@ -135,6 +133,15 @@ impl Inference<'_> {
         if keys.is_empty() {
             keys = self.guess_keys(time)?;
         }
+        if let Some(guess) =
+            time.take_if(|at| self.given.event_time.is_none() && is_creation_time(&self.names[*at].name))
+        {
+            let column = &self.headers[guess];
+            notes.push(format!(
+                "{column} is not used as the event time: it looks like a creation time, under which updates would leak \
+                 into training sets. If rows never change, set --event-time to {column}"
+            ));
+        }
         let mut best = self.attempt(&keys[..count], time);
         let bad_rows = |attempt: &Result<(_, Trial), _>| attempt.as_ref().map_or(u64::MAX, |(_, trial)| trial.bad_rows);
         if let Some(guess) = time.filter(|_| self.given.event_time.is_none() && bad_rows(&best) > 0) {
@@ -161,8 +168,6 @@ impl Inference<'_> {
         if self.given.event_time.is_none() {
             let column = inferred.group.event_time.as_deref().unwrap_or("none");
             notes.push(format!("guessed the event time: {column}; set it with --event-time"));
-            let keys = &keys[..inferred.group.entity.keys.len()];
-            inferred.warnings.extend(time.and_then(|time| self.creation_time_warning(keys, time)));
         }
         inferred.problems = trial.problems();
         inferred.notes = [notes, inferred.notes, self.input_columns.explain(trial.notes)].concat();
@@ -269,7 +274,7 @@ impl Inference<'_> {
             return Err(self.refused("a feature group needs a column besides its keys and event time".into()));
         }
         group.check().map_err(|error| self.refused(error.to_string()))?;
-        Ok(Inferred { group, map, notes, problems: Vec::new(), warnings: Vec::new() })
+        Ok(Inferred { group, map, notes, problems: Vec::new() })
     }
 
     fn named_group(&self, keys: &[(&str, KeyType)]) -> FeatureGroup {

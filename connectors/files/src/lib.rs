@@ -83,7 +83,8 @@ pub use remote::{ObjectReader, Remote, Version};
 pub use row::{BadRow, ColumnChunk, LoadRow, variable_bytes};
 #[cfg(feature = "readers")]
 pub use source::{
-    CHUNK_ROWS_MAX, Chunk, Chunks, ColumnChunks, CsvLabels, LabelColumn, SourceColumn, SourceFile, parse_label_columns,
+    CHUNK_ROWS_MAX, Chunk, Chunks, ColumnChunks, CsvLabels, LabelColumn, OrderCheck, SourceColumn, SourceFile,
+    parse_label_columns,
 };
 #[cfg(feature = "readers")]
 pub use table::{RELOAD_TABLE, Since, Table, TableRead, TableRows, Tally};

@@ -3,7 +3,9 @@
 mod chunks;
 mod columns;
 mod labels;
+mod order;
 mod part;
+mod sorter;
 mod table_rows;
 
 use std::path::{Path, PathBuf};
@@ -16,6 +18,8 @@ use xxhash_rust::xxh3::Xxh3Default;
 pub use self::chunks::{Chunk, Chunks, ColumnChunks};
 pub use self::columns::SourceColumn;
 pub use self::labels::{CsvLabels, LabelColumn, parse_label_columns};
+use self::order::Order;
+pub use self::order::OrderCheck;
 use self::part::{Part, finish_inference, infer_column_formats};
 use super::column_formats::ColumnFormats;
 use super::columns::Columns;
@@ -46,6 +50,7 @@ pub struct SourceFile {
     check_results: OnceLock<CheckResults>,
     rows_total: Option<u64>,
     notes: Vec<String>,
+    order: Order,
     /// The ID of the table, and what is read of it.
     table: Option<(String, TableRead)>,
 }
@@ -88,13 +93,13 @@ impl SourceFile {
         let mut source = Self::of_frame(table.header(), path, group, options.clone())?;
         let header = &source.parts[0];
         let reader = TableReader { origin: &origin, path, table, columns: &header.columns, group, options: &options };
-        let (files, read) = origin.checked(reader.read(since, &mut source.notes))?;
+        let (files, read, tie) = origin.checked(reader.read(since, &mut source.notes))?;
         files.iter().take(1).for_each(|first| source.formats.clone_from(&first.formats));
         let parts = Vec::from_iter(files.into_iter().map(|file| header.with_data(file)));
         source.rows_total = parts.iter().map(Part::rows_total).sum();
         source.parts.extend(parts);
         source.check.names_keys = true;
-        Ok(Self { origin, table: Some((table.id.clone(), read)), ..source })
+        Ok(Self { origin, order: source.order.of_table(tie), table: Some((table.id.clone(), read)), ..source })
     }
 
     /// What is read of a table, if the source is one.
@@ -123,6 +128,7 @@ impl SourceFile {
         Ok(Self {
             origin: origin.clone(),
             path,
+            order: Order::of(parts.iter().map(|part| &*part.columns), group),
             parts,
             formats,
             check,

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use stoa_env::{Clock, RealClock};
-use stoa_files::{Remote, TableRead};
+use stoa_files::{OrderCheck, Remote, TableRead};
 use stoa_protocol::checks::Checker;
 use stoa_protocol::limits::BATCH_ROWS_MAX;
 use stoa_protocol::map::{PartitionInfo, PartitionSet};
@@ -27,6 +27,7 @@ pub struct Conversion<'a> {
     table: Option<TableInput>,
     checker: Arc<Checker>,
     table_state: OnceLock<TableState>,
+    is_sequence: bool,
 }
 
 impl<'a> Conversion<'a> {
@@ -56,6 +57,8 @@ impl<'a> Conversion<'a> {
     /// As [`Self::of_file`].
     pub fn of_table(table: &TableInput, group: &'a FeatureGroup, request: &'a LoadRequest) -> Result<Self, LoadError> {
         let mut source = table.open(request, group, options_of(request))?;
+        // A refused version must not be recorded as pending.
+        source.order_check()?;
         if MissingFeatures::of(table, &source, group).is_some_and(|missing| missing.are_all_lost()) {
             source.delete_removed_keys();
         }
@@ -63,7 +66,13 @@ impl<'a> Conversion<'a> {
     }
 
     fn new(source: SourceFile, group: &'a FeatureGroup, request: &'a LoadRequest) -> Self {
-        Self { source, group, request, table: None, checker: Arc::default(), table_state: OnceLock::new() }
+        let (checker, table_state) = Default::default();
+        Self { source, group, request, table: None, checker, table_state, is_sequence: false }
+    }
+
+    /// Declares that the rows are successive writes, so that a key may have different ones without an event time.
+    pub fn set_sequence(&mut self) {
+        self.is_sequence = true;
     }
 
     /// After [`Self::run`], the state of a table once its rows are stored.
@@ -88,19 +97,22 @@ impl<'a> Conversion<'a> {
         self.source.rows_total()
     }
 
-    /// A hash, in hexadecimal, of the content and of the options that determine the rows. History tables store it.
+    /// Two hashes, in hexadecimal, of the content and of the options that determine the rows. The second leaves out the
+    /// load time, for a caller that has chosen it for its user. History tables store them.
     ///
     /// # Errors
     /// If the input cannot be read.
-    pub fn fingerprint(&self) -> Result<String, LoadError> {
-        let mut bytes = Vec::new();
-        self.source.digest()?.put(&mut bytes);
-        self.request.at_us.filter(|_| self.group.event_time.is_none()).put(&mut bytes);
-        let features = self.source.features();
-        (features.len() as u32).put(&mut bytes);
-        features.iter().for_each(|feature| feature.put(&mut bytes));
-        format_options(&self.request.map, &self.request.text).iter().for_each(|option| option.put(&mut bytes));
-        Ok(format!("{:032x}", xxh3_128(&bytes)))
+    pub fn fingerprints(&self) -> Result<[String; 2], LoadError> {
+        let (digest, features) = (self.source.digest()?, self.source.features());
+        Ok([self.request.at_us.filter(|_| self.group.event_time.is_none()), None].map(|at_us| {
+            let mut bytes = Vec::new();
+            digest.put(&mut bytes);
+            at_us.put(&mut bytes);
+            (features.len() as u32).put(&mut bytes);
+            features.iter().for_each(|feature| feature.put(&mut bytes));
+            format_options(&self.request.map, &self.request.text).iter().for_each(|option| option.put(&mut bytes));
+            format!("{:032x}", xxh3_128(&bytes))
+        }))
     }
 
     /// Passes each batch to `emit`, and stops if that returns false. Under [`OnBad::Abort`], the rows after the first
@@ -120,8 +132,12 @@ impl<'a> Conversion<'a> {
         let mut emit_all = |batches: Vec<ReadyBatch>| batches.iter().all(|ready| emit(&ready.batch));
         let has_failed = |report: &LoadReport| report.rows_bad > 0 && self.request.on_bad == OnBad::Abort;
         let mut report = LoadReport::of(&self.source);
+        let mut order = (!self.is_sequence).then(|| self.source.order_check()).transpose()?;
         let mut chunks = self.source.column_chunks()?;
         while let Some(mut chunk) = chunks.next().transpose()? {
+            if let Some(order) = &mut order {
+                order.add(&chunk);
+            }
             progress.bad_rows(&chunk.bad);
             report.add_rows(chunk.len() as u64, chunk.bad.len() as u64, std::mem::take(&mut chunk.bad));
             if !has_failed(&report) && !emit_all(batcher.push_as(&chunk, chunks.op())) {
@@ -136,6 +152,7 @@ impl<'a> Conversion<'a> {
         if has_failed(&report) {
             return Err(LoadFailure::BadRows(Box::new(report)));
         }
+        order.map(OrderCheck::finish).transpose()?;
         if let Some((Some(state), notes)) = table.map(|table| table.outcome(report.rows_bad, results)).transpose()? {
             _ = self.table_state.set(state);
             report.notes.extend(notes);

@@ -14,7 +14,7 @@ use stoa_env::Transport;
 use stoa_files::OrderCheck;
 use stoa_protocol::{FeatureGroup, PartitionId};
 
-use super::classifier::{ERASED, RowClassifier, has_erased};
+use super::classifier::{ERASED, RowClassifier, count_erased};
 use super::run::{NO_SESSION, check_load_time, partitions_of};
 use super::sender::is_denial;
 use super::session_writer::{BATCH_DEADLINE, write_repartitioned};
@@ -144,7 +144,8 @@ async fn write_directly<T: Transport>(
         let sequence = if counts_again { NO_SESSION } else { sequence };
         return Err(LoadFailure::Write { partition, sequence, error: error.to_string(), report: Box::new(report) });
     }
-    report.notes.extend(has_erased(std::slice::from_ref(&classifier)).await.then(|| ERASED.into()));
+    report.rows_erased = count_erased(std::slice::from_ref(&classifier)).await;
+    report.notes.extend(report.has_erased().then(|| ERASED.into()));
     report.fates.correct(&classifier.tombstoned().await);
     progress.acknowledged(report.rows_acknowledged, Some(report.rows_read));
     Ok(report)

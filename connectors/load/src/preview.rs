@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use stoa_env::{Clock, RealClock};
-use stoa_files::{Remote, SourceColumn, TableRead};
+use stoa_files::{OrderCheck, Remote, SourceColumn, TableRead};
 use stoa_protocol::checks::Checker;
 use stoa_protocol::{FeatureGroup, FeatureType, Storage, Value};
 
@@ -13,8 +13,6 @@ use super::removals::MissingFeatures;
 use super::sync::{TableSync, with_table_results};
 use super::{Frame, LoadError, LoadReport, LoadRequest, LoadRow, OnBad, Progress, SourceFile, TableInput};
 
-/// The number of rows per chunk.
-const CHUNK_ROWS: usize = 4_096;
 /// The number of sample rows, which is enough to see whether the columns were interpreted correctly.
 const ROWS_SHOWN: usize = 3;
 
@@ -91,7 +89,11 @@ pub async fn preview_checked(
         if matches!(&input, PreviewInput::Table(table) if MissingFeatures::of(table, &source, &group).is_some()) {
             source.delete_removed_keys();
         }
-        let mut preview = read_all(&source, &group, now_us, &*progress)?;
+        let mut order = source.order_check()?;
+        let mut preview = read_all(&source, &mut order, &group, now_us, &*progress)?;
+        if preview.report.rows_bad == 0 || request.on_bad == OnBad::Skip {
+            order.finish()?;
+        }
         let mut results = source.check_results();
         if let PreviewInput::Table(input) = &input {
             let table = TableSync { input, source: &source, group: &group, request: &request, checker: &checker };
@@ -108,6 +110,7 @@ pub async fn preview_checked(
 
 fn read_all(
     source: &SourceFile,
+    order: &mut OrderCheck<'_>,
     group: &FeatureGroup,
     now_us: i64,
     progress: &dyn Progress,
@@ -115,15 +118,13 @@ fn read_all(
     let mut report = LoadReport::of(source);
     let mut rows = Vec::new();
     let expired_before_us = group.expired_before(now_us);
-    for chunk in source.chunks(CHUNK_ROWS)?.take_while(|_| !progress.is_cancelled()) {
+    for chunk in source.column_chunks()?.take_while(|_| !progress.is_cancelled()) {
         let chunk = chunk?;
+        order.add(&chunk);
         progress.bad_rows(&chunk.bad);
+        report.add_event_times(&chunk.rows.event_times, expired_before_us);
+        rows.extend((0..chunk.lines.len().min(ROWS_SHOWN - rows.len())).map(|at| chunk.row(at)));
         report.add_rows(chunk.len() as u64, chunk.bad.len() as u64, chunk.bad);
-        let expired = chunk.rows.iter().filter(|row| row.event_time < expired_before_us).count();
-        report.fates.expired += expired as u64;
-        report.fates.written += (chunk.rows.len() - expired) as u64;
-        let remaining = ROWS_SHOWN - rows.len();
-        rows.extend(chunk.rows.into_iter().take(remaining));
         progress.checked(report.rows_read, source.rows_total());
     }
     let features: Vec<_> = source.features().into_iter().map(|at| &group.features[usize::from(at)]).collect();

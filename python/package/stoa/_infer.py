@@ -56,8 +56,6 @@ def infer_group(
         notes.insert(0, f"write it with map={found['map']!r}, because no valid name matches these columns")
     if notes:
         warnings.warn(join_lines([f"inferring {name}:", *(f"  {note}" for note in notes)]), stacklevel=3)
-    for warning in found.get("warnings", ()):
-        warnings.warn(_in_python_terms(warning, _KEYWORDS), stacklevel=3)
     if not isinstance(entity, Entity):
         entity = Entity(found["entity"], keys={key["name"]: key["type"] for key in found["keys"]})
     time, unit = found["event_time"], found["event_time_unit"]

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use stoa_protocol::{FeatureGroup, RowOp};
 
-use super::{Part, SourceFile};
+use super::{Order, Part, SourceFile};
 use crate::columns::Columns;
 use crate::table::{NULLS_NOTE, Table, TableReader, TableRows, Tally};
 use crate::{LoadError, LoadOptions};
@@ -49,6 +49,7 @@ impl SourceFile {
         let parts = [header].into_iter().chain(files.iter().filter(|part| part.removal().is_some()));
         let parts = parts.map(Part::copy_of_table).collect::<Option<_>>()?;
         Some(Self {
+            order: Order::Defined,
             origin: self.origin.clone(),
             path: self.path.clone(),
             parts,

@@ -13,6 +13,7 @@ use stoa_protocol::text::timestamp;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::{DataFile, TableReader};
+use crate::error::spill_failed;
 use crate::row::RowCheck;
 use crate::{ColumnChunk, LoadError};
 
@@ -276,11 +277,6 @@ pub(super) fn read_back(bucket: BufWriter<File>) -> io::Result<Vec<Row>> {
         rows.push(Row::read(&mut file)?);
     }
     Ok(rows)
-}
-
-pub(super) fn spill_failed(error: io::Error) -> LoadError {
-    let why = format!("cannot use a temporary file: {error}; set TMPDIR to a directory with more space");
-    LoadError::Csv { path: std::env::temp_dir(), why }
 }
 
 impl Choice {

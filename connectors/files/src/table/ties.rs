@@ -1,16 +1,17 @@
-//! Finds rows that have the same key and event time but different values. File order decides which of them wins.
+//! Finds rows that have the same key and event time but different values. A table has no row order to choose one.
 
 use std::io::{self, Read, Seek, Write};
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::changes::{Row, buckets, read_back, spill, spill_failed};
+use super::changes::{Row, buckets, read_back, spill};
 use super::{DataFile, TableReader};
 use crate::LoadError;
+use crate::error::spill_failed;
 use crate::row::RowCheck;
 
-/// Describes two such rows, if there are any.
+/// Describes the key of two such rows, if there are any.
 pub(super) fn find(reader: &TableReader<'_>, files: &[DataFile]) -> Result<Option<String>, LoadError> {
     let check = Arc::new(RowCheck::new(reader.group, &reader.columns.features, reader.options.load_time_us));
     if reader.group.has_aggregates() || !has_repeats(files, &check)? {
@@ -21,7 +22,7 @@ pub(super) fn find(reader: &TableReader<'_>, files: &[DataFile]) -> Result<Optio
         rows.sort_unstable_by_key(|row| (row.key, row.time_us));
         let is_tie = |a: &Row, b: &Row| (a.key, a.time_us) == (b.key, b.time_us) && a.content != b.content;
         if let Some([row, _]) = rows.windows(2).find(|pair| is_tie(&pair[0], &pair[1])) {
-            return Ok(Some(format!("two rows of {}", row.describe(files, &check))));
+            return Ok(Some(row.describe(files, &check)));
         }
     }
     Ok(None)

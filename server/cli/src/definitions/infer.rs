@@ -73,7 +73,7 @@ impl InferCommand {
         } else {
             print_text(yaml.trim_end())?;
             inferred.notes.iter().for_each(|text| note(&format!("note: {text}")));
-            inferred.problems.iter().chain(&inferred.warnings).for_each(|text| note(&format!("warning: {text}")));
+            inferred.problems.iter().for_each(|text| note(&format!("warning: {text}")));
             self.reading.map = inferred.map;
             let arguments = [vec![inferred.group.full_name(), self.file.display().to_string()], self.reading.flags()];
             let arguments = Vec::from_iter(arguments.concat().into_iter().map(shell_word)).join(" ");

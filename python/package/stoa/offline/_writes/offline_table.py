@@ -69,7 +69,7 @@ def tracking(group: Group, source: Any, options: WriteOptions, write: Callable[[
     report = replace(report, table_version=table["version"], rows_removed=table["rows_removed"])
     differences = [note for note in path.report.get("notes", []) if note.startswith(DIFFERS)]
     report = replace(report, notes=list(dict.fromkeys([*report.notes, *differences])))
-    report = replace(report, warning=report.warning or difference_warning(report.notes) or table["warning"])
+    report = replace(report, warning=report.warning or difference_warning(report.notes))
     # Other versions may have been loaded since a named replacement.
     if dry_run or (replaces and report.loaded_before and options.get("name")):
         return report

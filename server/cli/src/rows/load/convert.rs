@@ -1,7 +1,7 @@
 //! `stoa load --convert`: reads a file for the Python package's backfill, so that it uses the loader's formats and
 //! rules.
 //!
-//! Standard output has JSON lines: the fingerprint and row count, then `{"bytes": N}` followed by N raw bytes for each
+//! Standard output has JSON lines: the fingerprints and row count, then `{"bytes": N}` followed by N raw bytes for each
 //! row batch, then the report. That of a table has its `table_state`.
 
 use std::io::{self, Write};
@@ -21,18 +21,17 @@ pub(super) fn run(
     Tables { interrupted, is_settled, .. }: &Tables,
     progress: &LoadProgress,
 ) -> anyhow::Result<()> {
-    let table = conversion.table().map(|TableRead { version, reading, rows_removed, warning, .. }| {
+    let table = conversion.table().map(|TableRead { version, reading, rows_removed, .. }| {
         json!({
             "version": version,
             "reading": reading,
             "rows_removed": rows_removed,
             "interrupted": interrupted,
             "is_settled": is_settled,
-            "warning": warning,
         })
     });
-    let (fingerprint, mut out) = (conversion.fingerprint()?, io::stdout().lock());
-    writeln!(out, "{}", json!({"fingerprint": fingerprint, "rows": conversion.rows_total(), "table": table}))?;
+    let (fingerprints, mut out) = (conversion.fingerprints()?, io::stdout().lock());
+    writeln!(out, "{}", json!({"fingerprints": fingerprints, "rows": conversion.rows_total(), "table": table}))?;
     let mut written = Ok(());
     let result = conversion.run(progress, |batch| {
         written =

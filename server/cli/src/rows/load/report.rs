@@ -39,7 +39,6 @@ impl FileOutcome {
             .warning()
             .filter(|_| self.report.rows_read > 0 || self.table.is_none_or(|read| read.since.is_none()))
             .or(self.report.difference())
-            .or(self.table.and_then(|read| read.warning))
     }
 
     fn rows_history_only(&self) -> u64 {
@@ -190,14 +189,15 @@ fn remarks(FileOutcome { report, table, .. }: &FileOutcome) -> Vec<String> {
         let when =
             report.began_us.map_or(String::new(), |began_us| format!(", which began on {}", time_text(began_us)));
         lines.push(format!("{} rows were written by an earlier run of this load{when}", report.rows_before));
-    } else if fates.unchanged > 0 {
+    } else if fates.unchanged > 0 && !report.has_erased() {
         lines.push(
             "older: these keys already have rows with newer event times, or with equal times and a sequence, as rows \
              from Kafka have. With an `event_id`, this includes duplicates"
                 .to_owned(),
         );
     }
-    if let Some(until_us) = fates.deleted_until_us {
+    // Erased keys stay blocked after their tombstones have expired, as the report's note says.
+    if let Some(until_us) = fates.deleted_until_us.filter(|_| !report.has_erased()) {
         let until = time_text(until_us);
         lines.push(format!(
             "superseded by a delete: until {until}, only events newer than the delete can restore these rows"
