@@ -50,7 +50,7 @@ async fn columns_come_in_view_order_with_a_status_for_every_value() {
     assert_eq!((answer.event_time(0, product), answer.event_time(3, product)), (Some(40), None));
     let units = answer.column("p_units").unwrap();
     let wanted = (0..4).flat_map(|row| [units.i64(row).unwrap_or(-1) as f32, 1_007.0]).collect();
-    assert_eq!((answer.matrix(&[units, household], -1.0), answer.matrix(&[name], 0.0)), (Some(wanted), None));
+    assert_eq!((answer.matrix(&[units, household], -1.0), answer.matrix(&[name], 0.0).ok()), (Ok(wanted), None));
     assert!(answer.is_complete());
     assert!(answer.position().parts().iter().all(|part| part.index == LogIndex(100)));
     assert_eq!(answer.stats().requests, 1);

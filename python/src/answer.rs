@@ -48,7 +48,7 @@ impl Answer {
     ) -> Option<Bound<'py, PyArray2<f32>>> {
         let (mut all, mut width) = (Vec::new(), 0);
         for part in &self.parts {
-            width = part.append_matrix(&chosen(part, places.as_deref()), missing, &mut all)?;
+            width = part.append_matrix(&chosen(part, places.as_deref()), missing, &mut all).ok()?;
         }
         Some(Array2::from_shape_vec((self.rows(), width), all).ok()?.into_pyarray(py))
     }

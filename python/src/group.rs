@@ -144,14 +144,17 @@ impl Group {
     /// Says how many rows were older than what stands.
     fn put(&self, py: Python<'_>, features: Vec<String>, keys: Keys<'_>, events: Vec<Event<'_>>) -> PyResult<usize> {
         let names: Vec<&str> = features.iter().map(String::as_str).collect();
-        Ok(self.send(py, &names, &keys, events)?.1.len())
+        Ok(self.send(py, &names, &keys, events)?.len())
     }
 
-    /// Deletes rows as of `time_us`, which is from `now_us`. Raises `Conflict` if one of them stays.
-    fn delete_now(&self, py: Python<'_>, keys: Keys<'_>, time_us: i64) -> PyResult<()> {
-        let events = vec![(time_us, 0, None); keys.first().map_or(0, |list| list.len())];
-        let (deletes, older) = self.send(py, &[], &keys, events)?;
-        match self.engine.wait(py, self.group.kept_rows(&deletes, &older, WRITE_DEADLINE))? {
+    /// Deletes rows as of now. Raises `Conflict` if one of them stays.
+    fn delete_now(&self, py: Python<'_>, keys: Keys<'_>) -> PyResult<()> {
+        let values = self.key_values(&keys)?;
+        let canonical = values.iter().map(|key| self.group.key(key)).collect::<Result<Vec<_>, _>>().map_err(invalid)?;
+        let stored = self.engine.wait(py, self.group.stored_rows(&canonical, WRITE_DEADLINE))?;
+        let time_us = self.now_us(py)?;
+        let older = self.send(py, &[], &keys, vec![(time_us, 0, None); values.len()])?;
+        match stored.kept_rows(time_us, &older) {
             Some(kept) => Err(exception("Conflict", None, format!("{}: {kept}", self.group.definition().full_name()))),
             None => Ok(()),
         }
@@ -159,14 +162,22 @@ impl Group {
 }
 
 impl Group {
-    /// Returns the rows, and the indexes of those that were older than what stands.
+    /// The values of each key.
+    pub fn key_values(&self, keys: &Keys<'_>) -> PyResult<Vec<Vec<stoa_protocol::KeyValue>>> {
+        let mut reader = KeyReader::new(&self.group.definition().entity.keys, keys);
+        let mut rows = vec![Vec::new(); keys.first().map_or(0, |list| list.len())];
+        rows.iter_mut().enumerate().try_for_each(|(row, key)| reader.put(row, key))?;
+        Ok(rows)
+    }
+
+    /// Returns the indexes of the rows that were older than what stands.
     fn send(
         &self,
         py: Python<'_>,
         names: &[&str],
         keys: &Keys<'_>,
         events: Vec<Event<'_>>,
-    ) -> PyResult<(Vec<WriteRow>, BTreeSet<usize>)> {
+    ) -> PyResult<BTreeSet<usize>> {
         // No session: partitions keep only a few, and loads need them.
         // Resending is safe because rows carry their event times and cannot overwrite newer values.
         let options = WriterOptions { deadline: WRITE_DEADLINE, session: None, on_lost_answer: OnLostAnswer::Resend };
@@ -187,7 +198,7 @@ impl Group {
             let answer = batch.result.map_err(of_write)?;
             older.extend(answer.older.iter().filter_map(|at| batch.rows.get(*at as usize)).map(|row| *row as usize));
         }
-        Ok((rows, older))
+        Ok(older)
     }
 
     fn rows(&self, names: &[&str], keys: &Keys<'_>, events: Vec<Event<'_>>) -> PyResult<Vec<WriteRow>> {

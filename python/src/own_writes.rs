@@ -50,7 +50,8 @@ async fn read_bounded(view: &View, rows: &Rows, options: &ReadOptions) -> Result
         return Ok(answer);
     }
     // A busy replica stops waiting for its leader quickly, but after its own write a client prefers to wait.
-    let options = ReadOptions { deadline: remaining(options, started) / 2, ..ReadOptions::default() }.linearizable();
+    let (deadline, partial) = (remaining(options, started) / 2, options.partial);
+    let options = ReadOptions { deadline, partial, ..ReadOptions::default() }.linearizable();
     Ok(view.get(rows, &options).await.ok().filter(ViewAnswer::is_complete).unwrap_or(answer))
 }
 
@@ -70,7 +71,8 @@ async fn read_partly_bounded(
     let started = RealClock.boot();
     let unbounded = async || {
         let age_max = since_write + RealClock.boot().since(started);
-        let options = ReadOptions { deadline: remaining(options, started) / 2, ..ReadOptions::default() };
+        let (deadline, partial) = (remaining(options, started) / 2, options.partial);
+        let options = ReadOptions { deadline, partial, ..ReadOptions::default() };
         let answer = view.get(rows, &options).await?;
         let is_current = |group| (0..answer.rows()).all(|row| answer.age(row, group).is_some_and(|age| age <= age_max));
         let has_writes = answer.groups().enumerate().all(|(at, name)| !is_written(name, written) || is_current(at));

@@ -13,6 +13,7 @@ use crate::engine::ProcessLocal;
 use crate::error::{exception, invalid, of_write};
 use crate::group::Group;
 use crate::history::{Chunk, chunks};
+use crate::keys::Keys;
 use crate::plain_rows::PlainRows;
 
 /// The rows, their exception, and whether they may have been written.
@@ -69,9 +70,13 @@ impl RowWriter {
     fn write_batches(&self, py: Python<'_>, batches: Vec<Vec<u8>>) -> PyResult<bool> {
         let batches = batches.into_iter().map(|bytes| RowBatch::parse(bytes.into()).map_err(invalid));
         let batches = batches.collect::<PyResult<Vec<_>>>()?;
-        let result = self.group.get().engine.wait(py, self.driven.writer.write_batches(&batches))?;
-        self.drive();
-        if result == Err(BufferError::Closed) { Ok(false) } else { result.map(|()| true).map_err(of_buffer) }
+        self.added(self.group.get().engine.wait(py, self.driven.writer.write_batches(&batches))?)
+    }
+
+    /// Adds deletes as of now. Returns false if the writer is closed.
+    fn delete(&self, py: Python<'_>, keys: Keys<'_>) -> PyResult<bool> {
+        let (group, keys) = (self.group.get(), self.group.get().key_values(&keys)?);
+        self.added(group.engine.wait(py, self.driven.writer.delete(&keys))?)
     }
 
     /// True once after each change of the catalog.
@@ -112,6 +117,11 @@ impl RowWriter {
 }
 
 impl RowWriter {
+    fn added(&self, result: Result<(), BufferError>) -> PyResult<bool> {
+        self.drive();
+        if result == Err(BufferError::Closed) { Ok(false) } else { result.map(|()| true).map_err(of_buffer) }
+    }
+
     /// Makes the keeper thread drive the connection until the buffer is empty. Doing so always would slow reads down.
     fn drive(&self) {
         if self.driven.is_active.swap(true, Ordering::SeqCst) {

@@ -6,7 +6,7 @@ use stoa_protocol::about::Subject;
 use crate::connection::Connection;
 use crate::error::{invalid, of_admin, of_scan};
 use crate::group::Group;
-use crate::keys::{KeyReader, Keys};
+use crate::keys::Keys;
 use crate::records::view_name;
 
 /// The state of a feature group that serves no reads, and the error message of a read.
@@ -35,9 +35,6 @@ pub fn finish_refill(py: Python<'_>, group: &Group) -> PyResult<()> {
 
 #[pyfunction]
 pub fn delete_batches(group: &Group, keys: Keys<'_>, event_time: i64) -> PyResult<Vec<Vec<u8>>> {
-    let mut reader = KeyReader::new(&group.group.definition().entity.keys, &keys);
-    let mut rows = vec![Vec::new(); keys.first().map_or(0, |list| list.len())];
-    rows.iter_mut().enumerate().try_for_each(|(row, key)| reader.put(row, key))?;
-    let batches = group.group.delete_batches(&rows, event_time).map_err(invalid)?;
+    let batches = group.group.delete_batches(&group.key_values(&keys)?, event_time).map_err(invalid)?;
     Ok(batches.iter().map(|batch| batch.bytes().to_vec()).collect())
 }

@@ -143,7 +143,8 @@ async fn read(
 }
 
 fn options(timeout: f64, max_age: Option<f64>) -> PyResult<ReadOptions> {
-    let options = ReadOptions { deadline: seconds("timeout", timeout)?, ..ReadOptions::default() };
+    // The package refuses an incomplete answer itself, unless its caller has passed `partial=True`.
+    let options = ReadOptions { deadline: seconds("timeout", timeout)?, partial: true, ..ReadOptions::default() };
     Ok(match max_age.map(|age| seconds("max_age", age)).transpose()? {
         Some(Duration::ZERO) => options.linearizable(),
         max_staleness => options.at_level(ReadLevel::Local { max_staleness, on_stale: OnStale::Serve }),

@@ -124,7 +124,9 @@ def test_a_delete_as_of_now_fails_if_a_row_stays(lab):
     refusal = lab.ask("POST", f"{ALL}/delete", json=keys).json()
     assert (refusal.get("code"), refusal.get("may_have_written")) == ("Conflict", True)
     assert refusal["detail"].startswith("2 of the rows")
-    ok(lab.ask("POST", f"{ALL}/delete", json=keys | {"at": refusal["detail"].split()[-1]}))
+    kept = ok(lab.ask("POST", f"{ALL}/delete", json=keys | {"at": AT})).json()
+    assert (kept["future_rows"], kept["future_time"]) == ([1, 2], refusal["detail"].split()[-1])
+    ok(lab.ask("POST", f"{ALL}/delete", json=keys | {"at": kept["future_time"]}))
     assert {row["status"]["count"] for row in read(lab, [12, 13, 14]).json()["rows"]} == {"not_found"}
     ok(lab.ask("POST", f"{ALL}/delete", json=keys))
 

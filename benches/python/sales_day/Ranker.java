@@ -101,7 +101,7 @@ final class Ranker {
         String requestId = "Java-" + dueUs;
         var filled = client.readAsync(read, DEADLINE).thenAccept(answer -> {
             try (answer) {
-                fill(answer, matrix);
+                answer.fill(matrix, Float.NaN);
                 logger.log(answer, LogEntry.of(requestId).shown(shown(answer.rows())));
             }
         });
@@ -116,13 +116,6 @@ final class Ranker {
             record.asFloatBuffer().put(matrix);
             return record.array();
         });
-    }
-
-    private static void fill(Answer answer, float[] matrix) {
-        if (!answer.isComplete()) {
-            throw new IllegalStateException("incomplete response");
-        }
-        answer.fill(matrix, Float.NaN);
     }
 
     private static int[] shown(int candidates) {

@@ -128,7 +128,7 @@ async fn measure_rust(view: &View<RealTransport>, rows: usize) -> anyhow::Result
     while start.elapsed() < ROUND {
         let (ids, sent_at) = (random_ids.distinct(rows), Instant::now());
         let answer = view.get(&rows_of(&ids)?, &ReadOptions { deadline: ROUND, ..ReadOptions::default() }).await?;
-        std::hint::black_box(answer.matrix(&answer.columns().collect::<Vec<_>>(), f32::NAN));
+        std::hint::black_box(answer.matrix(&answer.columns().collect::<Vec<_>>(), f32::NAN).ok());
         times.saturating_record(sent_at.elapsed().as_nanos() as u64);
         ensure!(answer.is_complete(), "a read was not answered");
     }

@@ -318,7 +318,7 @@ impl<T: Transport> Reads<T> {
         self.reads.fetch_add(1, Ordering::Relaxed);
         self.requests.fetch_add(answer.stats().requests.into(), Ordering::Relaxed);
         if self.is_decoded {
-            std::hint::black_box(answer.matrix(&Vec::from_iter(answer.columns()), f32::NAN));
+            std::hint::black_box(answer.matrix(&Vec::from_iter(answer.columns()), f32::NAN).ok());
         }
         if !answer.is_complete() {
             return Ok(Outcome::Failed(format!(

@@ -5,14 +5,12 @@ use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::added_operations::{AddedKind, AnyKind, FinishRefill};
 use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::offline::{Unserved, UnservedList};
-use stoa_protocol::{KeyValue, RowBatch, RowBatchBuilder};
 
 use crate::admin::backup::RETRY_LIMIT;
 use crate::cluster::client::{Client, OPEN_DEADLINE};
 use crate::cluster::leader_call::decode_into;
 use crate::cluster::older_nodes::is_unknown_request;
-use crate::error::{AdminError, RowsError, admin_error};
-use crate::write::writer::Group;
+use crate::error::{AdminError, admin_error};
 
 impl<T: Transport> Client<T> {
     /// Lists the feature groups that serve no online reads. `of` limits the result to one feature group, or to those of
@@ -57,24 +55,5 @@ impl<T: Transport> Client<T> {
         self.ask_added::<FinishRefill>("refill completion", &end.group, RETRY_LIMIT).await?;
         self.sync_version().await;
         Ok(())
-    }
-}
-
-impl<T: Transport> Group<T> {
-    /// Builds row batches that delete these keys, to be written to the history of an offline-only feature group.
-    ///
-    /// # Errors
-    /// If a key does not fit the entity.
-    pub fn delete_batches(&self, keys: &[Vec<KeyValue>], event_time: i64) -> Result<Vec<RowBatch>, RowsError> {
-        let new = || RowBatchBuilder::new(self.definition(), &[]);
-        let (mut builder, mut batches) = (new(), Vec::new());
-        for key in keys {
-            let key = self.key(key)?;
-            if builder.is_full(key.len()) {
-                batches.extend(std::mem::replace(&mut builder, new()).finish());
-            }
-            builder.delete(&key, event_time, 0);
-        }
-        Ok(batches.into_iter().chain(builder.finish()).collect())
     }
 }

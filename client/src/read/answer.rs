@@ -14,6 +14,7 @@ use stoa_protocol::timeline::TimelineId;
 use stoa_protocol::widen::{widen, widens};
 use stoa_protocol::{ErrorBody, FeatureType, LogIndex, PartitionId, Position, Value, text};
 
+use crate::error::MatrixError;
 use crate::read::matrix;
 use crate::read::multi_get::ReadStats;
 use crate::read::on_demand::{Computed, ON_DEMAND_GROUP, Pending, combined_status};
@@ -31,8 +32,8 @@ pub enum ValueStatus {
     NotFound,
     /// The row is older than its feature group's TTL. A value may still be returned.
     Expired,
-    /// The replica that responded may be staler than [`ReadOptions::level`](crate::ReadOptions) allows. Its value, if
-    /// it has one, is still returned.
+    /// The replica that responded may be staler than [`ReadOptions::level`](crate::ReadOptions) allows. Without a
+    /// bound, it lags or has no quorum, and no healthy replica has answered. Its value, if it has one, is still returned.
     Stale,
     /// No replica answered within the deadline.
     Unavailable,
@@ -58,6 +59,7 @@ pub struct ViewAnswer {
     /// When the read began.
     pub(crate) started: BootTime,
     pub(crate) failure: Option<ErrorBody>,
+    pub(crate) allows_partial: bool,
     pub(crate) computed: Option<Box<Computed>>,
     /// Set until the on-demand features are computed. Meanwhile `plan` includes the hidden features.
     pub(crate) pending: Option<Box<Pending>>,
@@ -92,6 +94,7 @@ impl ViewAnswer {
             timeline: TimelineId::NONE,
             started: BootTime(0),
             failure: None,
+            allows_partial: false,
             computed: None,
             pending: None,
         }
@@ -116,19 +119,34 @@ impl ViewAnswer {
     }
 
     /// These columns as model input: Float32 in row-major order, with `missing` where there is no value. It is several
-    /// times faster than reading value by value. Returns `None` unless all columns are integers, floats or Bool. Panics
-    /// if a column belongs to another answer.
-    pub fn matrix(&self, columns: &[Column<'_>], missing: f32) -> Option<Vec<f32>> {
-        if columns.iter().any(|column| matches!(column.ty(), FeatureType::FixedArray { .. })) {
-            return None;
+    /// times faster than reading value by value. Panics if a column belongs to another answer.
+    ///
+    /// # Errors
+    /// If the answer is not [complete](Self::is_complete), unless the read allowed
+    /// [partial](crate::ReadOptions::partial) results, or if a column is not an integer, a float or Bool.
+    pub fn matrix(&self, columns: &[Column<'_>], missing: f32) -> Result<Vec<f32>, MatrixError> {
+        if let Some(array) = columns.iter().find(|column| matches!(column.ty(), FeatureType::FixedArray { .. })) {
+            return Err(matrix::unfit(array));
         }
         let mut matrix = Vec::new();
         self.append_matrix(columns, missing, &mut matrix).map(|_| matrix)
     }
 
     /// Like [`Self::matrix`], but appends to a buffer that can be reused, and expands a FixedArray to one column per
-    /// item. Returns the number of values per row, or `None` with `out` unchanged if a column has another type.
-    pub fn append_matrix(&self, columns: &[Column<'_>], missing: f32, out: &mut Vec<f32>) -> Option<usize> {
+    /// item. Returns the number of values per row.
+    ///
+    /// # Errors
+    /// As for [`Self::matrix`]. `out` is then unchanged.
+    pub fn append_matrix(
+        &self,
+        columns: &[Column<'_>],
+        missing: f32,
+        out: &mut Vec<f32>,
+    ) -> Result<usize, MatrixError> {
+        if !self.allows_partial && !self.is_complete() {
+            let cause = self.failure().map_or("the deadline has passed".to_owned(), ToString::to_string);
+            return Err(MatrixError::Incomplete { cause });
+        }
         for column in columns {
             assert!(std::ptr::eq(column.answer, self), "{} is a column of another answer", column.name());
         }

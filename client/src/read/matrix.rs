@@ -9,15 +9,21 @@ use stoa_protocol::FeatureType;
 use stoa_protocol::read::RowStatus;
 use stoa_protocol::row_block::{BlockColumn, STATUS_AT, VALIDITY_AT, number};
 
+use crate::error::MatrixError;
 use crate::read::answer::{Column, ViewAnswer};
 use crate::read::split::Few;
 
-/// Appends the rows to `out`, and returns their width. Returns `None`, and leaves `out` unchanged, unless every column
+/// Appends the rows to `out`, and returns their width. Fails, and leaves `out` unchanged, unless every column
 /// is a number or a FixedArray.
-pub(super) fn append(answer: &ViewAnswer, columns: &[Column<'_>], missing: f32, out: &mut Vec<f32>) -> Option<usize> {
+pub(super) fn append(
+    answer: &ViewAnswer,
+    columns: &[Column<'_>],
+    missing: f32,
+    out: &mut Vec<f32>,
+) -> Result<usize, MatrixError> {
     let (mut stored, mut computed, mut width) = (Vec::with_capacity(columns.len()), Vec::new(), 0);
     for column in columns {
-        let cells = width..width + cells_of(column.ty())?;
+        let cells = width..width + cells_of(column.ty()).ok_or_else(|| unfit(column))?;
         width = cells.end;
         match column.computed() {
             Some(values) => computed.push((values, column.ty(), cells)),
@@ -39,7 +45,11 @@ pub(super) fn append(answer: &ViewAnswer, columns: &[Column<'_>], missing: f32, 
             }
         }
     }
-    Some(width)
+    Ok(width)
+}
+
+pub(super) fn unfit(column: &Column<'_>) -> MatrixError {
+    MatrixError::Type { feature: column.name().to_owned(), ty: column.ty() }
 }
 
 /// Where a stored feature goes in each row of the matrix.

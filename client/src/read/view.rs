@@ -47,6 +47,9 @@ pub struct ReadOptions {
     pub level: ReadLevel,
     /// Whether a second replica is asked while the first one is slow. It is on by default.
     pub hedging: Hedging,
+    /// Whether the answer gives a [matrix](ViewAnswer::matrix) even if values are `Unavailable`, which then look like
+    /// missing ones. It is off by default.
+    pub partial: bool,
 }
 
 impl Default for ReadOptions {
@@ -56,6 +59,7 @@ impl Default for ReadOptions {
             at_least: None,
             level: ReadLevel::default(),
             hedging: Hedging::default(),
+            partial: false,
         }
     }
 }
@@ -397,6 +401,7 @@ impl<T: Transport> View<T> {
         }
         let mut answer = ViewAnswer::new(self.plan.clone(), split, responses, rows.len(), stats);
         (answer.started, answer.failure) = (started, failure);
+        answer.allows_partial = options.partial;
         answer.timeline = shared.timelines.since(stamp);
         if self.on_demand.is_some() || rows.inputs.is_some() {
             answer.pending = self.prepare(rows)?;
@@ -437,8 +442,8 @@ impl<T: Transport> View<T> {
         let sub_requests = split.sections.iter().map(|sub_request| (sub_request.partition, sub_request.weight));
         let mut machine = MultiGet::new(sub_requests, read.deadline());
         machine.set_hedging(read.options.hedging);
-        if read.wire_level() == ReadLevel::REPORT_LAG {
-            machine.expect_lag_reports();
+        if let ReadLevel::Local { max_staleness: None, on_stale } = read.options.level {
+            machine.expect_lag_reports(on_stale);
         }
         if read.options.may_wait() {
             machine.expect_waits();

@@ -9,8 +9,17 @@ use stoa_env::Transport;
 use stoa_protocol::key_status::KeyStatus;
 use stoa_protocol::text::timestamp;
 
-use crate::write::group_writer::WriteRow;
 use crate::write::writer::Group;
+
+/// The longest that the lookup may delay a delete. Without it, only the write's response is left as evidence.
+const LOOKUP_DEADLINE_MAX: Duration = Duration::from_secs(2);
+
+/// The rows that the keys of a delete had at one time. See [`Group::stored_rows`].
+#[derive(Debug, Clone)]
+pub struct StoredRows {
+    /// `None` if the lookup has failed.
+    statuses: Option<Vec<KeyStatus>>,
+}
 
 /// Rows that still exist after a delete, because they are dated in the future.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,32 +43,53 @@ impl fmt::Display for KeptRows {
 }
 
 impl<T: Transport> Group<T> {
-    /// The rows that `deletes` as of [`Self::delete_time_us`] have left, or `None` if there are none. Call it after the
-    /// write, with the indexes that the write reported as `older`.
+    /// Looks up these keys ([`Group::key`]) for a delete, for up to 2 s of the `deadline`.
     ///
-    /// A row that someone wrote during the delete does not count, unless it is dated in the future. A delete can also be
-    /// older than only some values of a row, which takes a lookup to notice. If that fails, such as for a caller who may
-    /// not read, the result is `older`.
-    pub async fn kept_rows(
-        &self,
-        deletes: &[WriteRow],
-        older: &BTreeSet<usize>,
-        deadline: Duration,
-    ) -> Option<KeptRows> {
-        if self.definition().event_time.is_none() && older.is_empty() {
-            return None;
-        }
-        let keys: Vec<Vec<u8>> = deletes.iter().map(|delete| self.key(&delete.key)).collect::<Result<_, _>>().ok()?;
-        let Ok(statuses) = self.key_statuses(&keys, deadline).await else {
+    /// 1. Call this.
+    /// 2. Get the [time](Self::delete_time_us), and write the deletes.
+    /// 3. Pass that time to [`StoredRows::kept_rows`].
+    ///
+    /// In this order, an ordinary write that lands during the delete is never taken for a row in the future.
+    pub async fn stored_rows(&self, keys: &[Vec<u8>], deadline: Duration) -> StoredRows {
+        StoredRows { statuses: self.key_statuses(keys, deadline.min(LOOKUP_DEADLINE_MAX)).await.ok() }
+    }
+}
+
+impl StoredRows {
+    /// The status of a key, by its index. `None` if the lookup has failed, such as for a caller who may not read.
+    pub fn status(&self, row: usize) -> Option<KeyStatus> {
+        self.statuses.as_ref()?.get(row).copied()
+    }
+
+    /// The rows that are newer than `time_us`, or `None` if there are none.
+    ///
+    /// `older` has the indexes that the write reported as such, and is the result if the lookup has failed. It lacks the
+    /// rows of which only some values are newer.
+    pub fn kept_rows(&self, time_us: i64, older: &BTreeSet<usize>) -> Option<KeptRows> {
+        let Some(statuses) = &self.statuses else {
             return (!older.is_empty())
                 .then(|| KeptRows { rows: older.iter().copied().collect(), event_time_us: None });
         };
-        let now_us = self.delete_time_us().await;
-        let kept = statuses.into_iter().enumerate().filter_map(|(row, status)| match status {
-            KeyStatus::Row(time_us) if time_us > now_us || older.contains(&row) => Some((row, time_us)),
+        let kept = statuses.iter().enumerate().filter_map(|(row, status)| match *status {
+            KeyStatus::Row(stored_us) if stored_us > time_us => Some((row, stored_us)),
             _ => None,
         });
         let (rows, times_us): (Vec<usize>, Vec<i64>) = kept.unzip();
         times_us.into_iter().max().map(|time_us| KeptRows { rows, event_time_us: Some(time_us) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_that_lands_during_the_delete_is_no_kept_row() {
+        let stored = StoredRows { statuses: Some(vec![KeyStatus::Row(5), KeyStatus::None, KeyStatus::Row(11)]) };
+        let older = BTreeSet::from([0, 1]);
+        assert_eq!(stored.kept_rows(10, &older), Some(KeptRows { rows: vec![2], event_time_us: Some(11) }));
+        assert_eq!(stored.kept_rows(11, &older), None);
+        let unknown = StoredRows { statuses: None };
+        assert_eq!(unknown.kept_rows(11, &older), Some(KeptRows { rows: vec![0, 1], event_time_us: None }));
     }
 }

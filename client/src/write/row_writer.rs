@@ -18,7 +18,7 @@ use futures_util::stream::FuturesUnordered;
 use stoa_env::Transport;
 use stoa_protocol::aggregate::STATE_FEATURE;
 use stoa_protocol::limits::DEADLINE_US_MAX;
-use stoa_protocol::{RowBatch, Value};
+use stoa_protocol::{KeyValue, RowBatch, Value};
 use tokio::sync::Notify;
 
 use self::buffer::Buffer;
@@ -133,7 +133,7 @@ impl<T: Transport> Group<T> {
 }
 
 impl<T: Transport> RowWriter<T> {
-    /// Adds a row or a delete, after waiting for room in the buffer.
+    /// Adds a row or a delete, after waiting for room in the buffer. Values that are newer than a delete are kept.
     ///
     /// # Errors
     /// [`BufferError`]. The [checks](Group::checker) are those from when the feature group was opened.
@@ -145,6 +145,24 @@ impl<T: Transport> RowWriter<T> {
         while !self.add(&self.features, row, sorted.as_deref().or(row.values.as_deref()))? {
             self.shared.wait(|buffer| (buffer.has_room() != Ok(false)).then_some(())).await;
         }
+        Ok(())
+    }
+
+    /// Adds deletes as of [now](Group::delete_time_us), after waiting for room in the buffer. A delete fails later with
+    /// `Conflict` if its row stays because it is dated in the future, and the message has the time that deletes it.
+    ///
+    /// # Errors
+    /// As for [`write`](Self::write).
+    pub async fn delete(&self, keys: &[Vec<KeyValue>]) -> Result<(), BufferError> {
+        let Shared { group, has_work, .. } = &*self.shared;
+        self.check_deletable()?;
+        let time_us = group.delete_time_us().await;
+        let batches = group.delete_batches(keys, time_us)?;
+        let add = |buffer: &mut Buffer| {
+            buffer.has_room().map(|has| has.then(|| buffer.submit_as_of_now(&batches, time_us))).transpose()
+        };
+        self.shared.wait(add).await?;
+        has_work.notify_one();
         Ok(())
     }
 
@@ -219,11 +237,9 @@ impl<T: Transport> RowWriter<T> {
     fn add(&self, features: &[u16], row: &WriteRow, values: Option<&[Value]>) -> Result<bool, BufferError> {
         let (group, mut key) = (&self.shared.group, Vec::new());
         group.encode_key(0, &row.key, &mut key)?;
-        if let Some(values) = values {
-            self.check(features, values)?;
-        } else if group.definition().has_aggregates() {
-            let why = "aggregated events cannot be deleted; use `stoa forget` to erase a key".into();
-            return Err(RowsError::Value { row: 0, feature: STATE_FEATURE.into(), why }.into());
+        match values {
+            Some(values) => self.check(features, values)?,
+            None => self.check_deletable()?,
         }
         let row = Row { key: &key, event_time: row.event_time, sequence: row.sequence, features, values };
         let mut buffer = self.shared.buffer();
@@ -234,6 +250,14 @@ impl<T: Transport> RowWriter<T> {
             self.shared.has_work.notify_one();
         }
         Ok(true)
+    }
+
+    fn check_deletable(&self) -> Result<(), RowsError> {
+        if self.shared.group.definition().has_aggregates() {
+            let why = "aggregated events cannot be deleted; use `stoa forget` to erase a key".into();
+            return Err(RowsError::Value { row: 0, feature: STATE_FEATURE.into(), why });
+        }
+        Ok(())
     }
 
     fn check(&self, features: &[u16], values: &[Value]) -> Result<(), RowsError> {
@@ -313,7 +337,12 @@ impl<T: Transport> Sender<T> {
                 }
                 for request in buffer.start(now) {
                     let mut delivery = idle.remove(&request.partition()).unwrap_or_else(|| Delivery::new(&target));
-                    in_flight.push(async move { (delivery.send(&request.batch).await, request, delivery) });
+                    let deletes = buffer.deletes_as_of_now(&request.batch);
+                    in_flight.push(async move {
+                        let failed = delivery.send(&request.batch).await;
+                        let kept = delivery.kept_rows(&request.batch, deletes, &failed).await;
+                        (failed, kept, request, delivery)
+                    });
                 }
                 if reports.is_empty() && !buffer.failed_checks.all.is_empty() {
                     let results = std::mem::take(&mut buffer.failed_checks);
@@ -327,8 +356,8 @@ impl<T: Transport> Sender<T> {
             shared.progressed.notify_waiters();
             tokio::select! {
                 biased;
-                Some((failed, request, delivery)) = in_flight.next() => {
-                    shared.buffer().finish(&request, failed);
+                Some((failed, kept, request, delivery)) = in_flight.next() => {
+                    shared.buffer().finish(&request, failed, kept);
                     idle.insert(request.partition(), delivery);
                 }
                 Some(()) = reports.next() => {}

@@ -8,11 +8,11 @@ use stoa_protocol::about::{DEPRECATED, Deprecated, FullName, Subject};
 use stoa_protocol::checks::{Checker, GROUP_CHECKS};
 use stoa_protocol::message::{GroupRequest, Kind, SessionSequence, WriteAnswer, WriteRequest};
 use stoa_protocol::tagged::Tagged;
-use stoa_protocol::{ErrorClass, ErrorCode, FeatureGroup, PartitionId, RowBatch};
+use stoa_protocol::{ErrorClass, ErrorCode, FeatureGroup, KeyValue, PartitionId, RowBatch, RowBatchBuilder};
 
 use crate::cluster::client::{Client, OPEN_DEADLINE};
 use crate::cluster::leader_call::Resend;
-use crate::error::WriteError;
+use crate::error::{RowsError, WriteError};
 
 /// What to do when the response to a write is lost, so that it may have been applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -113,6 +113,23 @@ impl<T: Transport> Group<T> {
             Some(_) => cluster_us.max(self.client().inner.shared.clock.wall().0),
             None => cluster_us,
         }
+    }
+
+    /// Builds row batches that delete these keys.
+    ///
+    /// # Errors
+    /// If a key does not fit the entity.
+    pub fn delete_batches(&self, keys: &[Vec<KeyValue>], event_time: i64) -> Result<Vec<RowBatch>, RowsError> {
+        let new = || RowBatchBuilder::new(self.definition(), &[]);
+        let (mut builder, mut batches) = (new(), Vec::new());
+        for key in keys {
+            let key = self.key(key)?;
+            if builder.is_full(key.len()) {
+                batches.extend(std::mem::replace(&mut builder, new()).finish());
+            }
+            builder.delete(&key, event_time, 0);
+        }
+        Ok(batches.into_iter().chain(builder.finish()).collect())
     }
 }
 

@@ -41,12 +41,16 @@ class Buffer:
         close_at_exit(self)
 
     def add(self, encode: Encode) -> None:
+        self.submit(lambda native: blocking(native.write_batches, encode(native.group)))
+
+    def submit(self, call: Callable[[_native.RowWriter], bool]) -> None:
+        """`call` adds rows to a native writer, and returns False if that is closed."""
         while True:
             native = self.native
             if native.take_catalog_change() and self.refresh_definition(native):
                 continue
             try:
-                if blocking(native.write_batches, encode(native.group)):
+                if call(native):
                     return
             except InvalidInput:
                 # The rows may be right for a newer definition.

@@ -82,20 +82,24 @@ class BufferedWriter:
         self._buffer().add(partial(_encode, in_memory(frame)))
 
     def delete(self, keys: Any, *, at: datetime | None = None) -> None:
-        """Adds deletes. The arguments are those of `Group.delete`."""
+        """Adds deletes. The arguments are those of `Group.delete`.
+
+        Without `at`, a delete fails later with `Conflict` if its row stays because it is dated in the future.
+        """
         keys = in_memory(keys)
 
-        def encode(group: _native.Group) -> list[bytes]:
+        def lists(group: _native.Group) -> list[list[Any]]:
             columns = dict(group.keys())
             if group.has_aggregates():
                 raise InvalidInput("aggregated events cannot be deleted; use Client.forget to erase a key")
             if list(columns) != self._group._key_names and columns_of(keys) is None:
                 raise self._group._other_keys()
-            return _native.delete_batches(
-                group, key_lists(keys, columns), microseconds(at) if at else blocking(group.now_us)
-            )
+            return key_lists(keys, columns)
 
-        self._buffer().add(encode)
+        if at:
+            self._buffer().add(lambda group: _native.delete_batches(group, lists(group), microseconds(at)))
+        else:
+            self._buffer().submit(lambda native: blocking(native.delete, lists(native.group)))
 
     def flush(self, timeout: float | None = None) -> None:
         """Waits until the rows so far are durable. After `timeout` seconds, raises `Unavailable` and keeps the rows."""

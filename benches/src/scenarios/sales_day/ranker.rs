@@ -10,7 +10,7 @@ use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::anyhow;
 use clap::Args;
 use stoa_client::{LogEntry, LogOptions, Logger, ReadOptions, Rows, View};
 use stoa_env::{Clock, RealClock, RealTransport};
@@ -120,10 +120,9 @@ impl Reader {
 
     async fn read_and_log(&self, rows: &Rows, request_id: &str) -> anyhow::Result<Vec<f32>> {
         let answer = self.view.get(rows, &ReadOptions { deadline: DEADLINE, ..ReadOptions::default() }).await?;
-        ensure!(answer.is_complete(), "incomplete response: {:?}", answer.failure());
+        let matrix = answer.matrix(&Vec::from_iter(answer.columns()), f32::NAN)?;
         self.logger.log(rows, &answer, &LogEntry::new(request_id).shown((0..rows.len()).step_by(SHOWN_EVERY)))?;
-        let columns: Vec<_> = answer.columns().collect();
-        answer.matrix(&columns, f32::NAN).context("a feature is not a number")
+        Ok(matrix)
     }
 }
 

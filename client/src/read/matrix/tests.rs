@@ -139,7 +139,10 @@ proptest! {
 
     #[test]
     fn a_matrix_equals_its_values_read_one_by_one(mut rng in Just(()).prop_perturb(|(), rng| rng)) {
-        let answer = answer(&mut rng);
+        let mut answer = answer(&mut rng);
+        let is_refused = matches!(answer.matrix(&[], MISSING), Err(crate::MatrixError::Incomplete { .. }));
+        prop_assert_eq!(is_refused, !answer.is_complete());
+        answer.allows_partial = true;
         let all = Vec::from_iter(answer.columns());
         let mut columns = Vec::new();
         for at in order(&mut rng, all.len()).into_iter().filter(|at| all[*at].ty() != T::String) {
@@ -150,15 +153,15 @@ proptest! {
         let expected = Vec::from_iter((0..answer.rows()).flat_map(row));
 
         let mut out = vec![1.0];
-        prop_assert_eq!(answer.append_matrix(&columns, MISSING, &mut out), Some(row(0).len()));
+        prop_assert_eq!(answer.append_matrix(&columns, MISSING, &mut out), Ok(row(0).len()));
         prop_assert_eq!((out[0], bits(&out[1..])), (1.0, bits(&expected)));
 
         let has_arrays = columns.iter().any(|column| matches!(column.ty(), T::FixedArray { .. }));
-        let matrix = answer.matrix(&columns, MISSING).map(|matrix| bits(&matrix));
+        let matrix = answer.matrix(&columns, MISSING).ok().map(|matrix| bits(&matrix));
         prop_assert_eq!(matrix, (!has_arrays).then(|| bits(&expected)));
 
         if all.iter().any(|column| column.ty() == T::String) {
-            prop_assert_eq!((answer.append_matrix(&all, MISSING, &mut out), out.len()), (None, 1 + expected.len()));
+            prop_assert_eq!((answer.append_matrix(&all, MISSING, &mut out).ok(), out.len()), (None, 1 + expected.len()));
         }
     }
 }

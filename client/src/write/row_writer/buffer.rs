@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use stoa_env::BootTime;
 use stoa_protocol::checks::CheckResults;
-use stoa_protocol::{FeatureGroup, PartitionId, RowBatch};
+use stoa_protocol::{FeatureGroup, PartitionId, RowBatch, RowOp};
 
 use super::delivery::is_row_error;
 use super::open::{OpenBatches, Row};
@@ -26,6 +26,8 @@ pub(super) struct Buffer {
     open: BTreeMap<PartitionId, OpenBatches>,
     open_bytes: usize,
     queues: Queues,
+    /// The event times of the unfinished deletes as of now, each with its last submission.
+    delete_times: BTreeMap<i64, u64>,
     /// When each request started.
     in_flight: BTreeMap<PartitionId, BootTime>,
     paused_until: Option<BootTime>,
@@ -52,6 +54,7 @@ impl Buffer {
             open: BTreeMap::new(),
             open_bytes: 0,
             queues,
+            delete_times: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             paused_until: None,
             failed: Vec::new(),
@@ -104,6 +107,19 @@ impl Buffer {
         self.queues.submit(batches)
     }
 
+    /// Like [`Self::submit`], for deletes that have the current time.
+    pub fn submit_as_of_now(&mut self, deletes: &[RowBatch], now_us: i64) {
+        let submission = self.submit(deletes);
+        self.delete_times.insert(now_us, submission);
+    }
+
+    /// The indexes of the rows that came from [`Self::submit_as_of_now`].
+    pub fn deletes_as_of_now(&self, batch: &RowBatch) -> Vec<usize> {
+        let rows = if self.delete_times.is_empty() { 0 } else { batch.rows() };
+        let is_delete = |row: &usize| batch.op(*row) != RowOp::Upsert;
+        (0..rows).filter(is_delete).filter(|row| self.delete_times.contains_key(&batch.event_time(*row))).collect()
+    }
+
     pub fn begin_flush(&mut self) -> Flush {
         Flush { submission: self.submit(&[]), taken: self.taken.0 }
     }
@@ -151,17 +167,23 @@ impl Buffer {
     }
 
     /// Records the outcome of a request. If the whole partition has failed, the rows queued behind the request fail
-    /// too, so that a flush does not wait for one deadline after another.
-    pub fn finish(&mut self, request: &Request, failed: Vec<FailedRows>) {
+    /// too, so that a flush does not wait for one deadline after another. `kept` has deletes that left their rows.
+    pub fn finish(&mut self, request: &Request, failed: Vec<FailedRows>, kept: Vec<FailedRows>) {
         let partition = request.partition();
         self.in_flight.remove(&partition);
         self.queues.finish(request, Ok(0));
         let fails_all = failed.iter().any(|failed| !is_row_error(&failed.error));
-        self.failed.extend(failed);
+        self.failed.extend(failed.into_iter().chain(kept));
         if fails_all {
             self.enqueue(partition);
             let skipped = |rows| FailedRows { rows, error: WriteError::Skipped { partition } };
             self.failed.extend(self.queues.remove(request).into_iter().map(skipped));
+        }
+        if !self.delete_times.is_empty() {
+            let acknowledged = self.queues.status().acknowledged;
+            while let Some(oldest) = self.delete_times.first_entry().filter(|oldest| *oldest.get() <= acknowledged) {
+                oldest.remove();
+            }
         }
     }
 

@@ -7,18 +7,21 @@
 //! They do not use origins (a stream and an offset) as Kafka sources do, for two reasons: every key would store an
 //! offset per writer, and a restore expects the source to replay events that have origins.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use stoa_env::{BootTime, Transport};
 use stoa_protocol::batch::Retarget;
-use stoa_protocol::{ErrorBody, ErrorCode, RowBatch};
+use stoa_protocol::key_status::KeyStatus;
+use stoa_protocol::{ErrorBody, ErrorCode, RowBatch, RowOp};
 
 use super::{BufferOptions, FailedRows};
 use crate::cluster::leader_call::as_query_error;
 use crate::error::WriteError;
 use crate::write::group_writer::rounds::as_outcome_unknown;
 use crate::write::group_writer::{BatchResult, GroupWriter, WriterOptions};
+use crate::write::kept_rows::KeptRows;
 use crate::write::writer::{Group, OnLostAnswer};
 
 /// How many times a batch may be sent again because its writer session, feature group or cluster was replaced.
@@ -44,6 +47,8 @@ pub(super) struct Delivery<'a, T: Transport> {
     writer: Option<(Arc<Group<T>>, GroupWriter<T>)>,
     /// Since when every request has been throttled.
     throttled_since: Option<BootTime>,
+    /// The keys whose deletes in the last batch were older than what is stored.
+    superseded: BTreeSet<Vec<u8>>,
 }
 
 struct Attempt {
@@ -98,7 +103,7 @@ impl<T: Transport> Target<T> {
 
 impl<'a, T: Transport> Delivery<'a, T> {
     pub fn new(target: &'a Target<T>) -> Self {
-        Self { target, writer: None, throttled_since: None }
+        Self { target, writer: None, throttled_since: None, superseded: BTreeSet::new() }
     }
 
     /// Writes a batch, with retries, and returns the rows that failed.
@@ -106,6 +111,7 @@ impl<'a, T: Transport> Delivery<'a, T> {
         let mut stack = vec![Attempt { rows: batch.clone(), restarts: 0, maybe_applied: false }];
         let (mut failed, mut stopped_by) = (Vec::new(), None);
         let mut throttled_since = self.throttled_since.take();
+        self.superseded.clear();
         while let Some(Attempt { rows, restarts, maybe_applied }) = stack.pop() {
             let mut fail = |rows, error| {
                 failed.push(FailedRows { rows, error: if maybe_applied { as_outcome_unknown(error) } else { error } });
@@ -144,6 +150,34 @@ impl<'a, T: Transport> Delivery<'a, T> {
         failed
     }
 
+    /// Those of these deletes in the last batch whose rows have stayed, because they are dated in the future.
+    ///
+    /// The lookup follows the write, because the batch itself may have such a row. So it is compared with the current time.
+    pub async fn kept_rows(&self, batch: &RowBatch, mut deletes: Vec<usize>, failed: &[FailedRows]) -> Vec<FailedRows> {
+        if deletes.is_empty() {
+            return Vec::new();
+        }
+        let unsent = failed.iter().flat_map(|part| (0..part.rows.rows()).map(|row| part.rows.key(row)));
+        let unsent = BTreeSet::from_iter(unsent);
+        deletes.retain(|row| !unsent.contains(batch.key(*row)));
+        let (group, keys) = (self.target.current(), Vec::from_iter(deletes.iter().map(|row| batch.key(*row).to_vec())));
+        let stored = group.stored_rows(&keys, self.target.deadline).await;
+        let older = BTreeSet::from_iter((0..keys.len()).filter(|at| self.superseded.contains(&keys[*at])));
+        let Some(kept) = stored.kept_rows(group.delete_time_us().await, &older) else { return Vec::new() };
+        let upserts = (0..batch.rows()).filter(|row| batch.op(*row) == RowOp::Upsert);
+        let last_upserts = BTreeMap::from_iter(upserts.map(|row| ((batch.key(row), batch.event_time(row)), row)));
+        // A row that was added after the delete is meant to stay.
+        let was_added_later = |at: usize| match stored.status(at) {
+            Some(KeyStatus::Row(time_us)) => last_upserts.get(&(&keys[at][..], time_us)) > Some(&deletes[at]),
+            _ => false,
+        };
+        let rows = Vec::from_iter(kept.rows.iter().filter(|at| !was_added_later(**at)).map(|at| deletes[*at] as u32));
+        let why = KeptRows { rows: Vec::from_iter(0..rows.len()), ..kept }.to_string();
+        let (group, error) = (group.definition().full_name(), ErrorBody::new(ErrorCode::Conflict, why));
+        let rows = batch.select(&rows).filter(|rows| rows.rows() > 0);
+        Vec::from_iter(rows.map(|rows| FailedRows { rows, error: WriteError::Group { group, error } }))
+    }
+
     /// Whether throttled rows are sent again. `since` is when the throttling began, if it has.
     fn may_wait(&mut self, since: &mut Option<BootTime>) -> bool {
         let now = self.target.opened.client().inner.shared.now();
@@ -169,8 +203,17 @@ impl<'a, T: Transport> Delivery<'a, T> {
         let results = async { self.writer_for(group).write_batch(&target.convert(rows, group)?).await };
         let failure =
             |part: BatchResult| Some(FailedRows { error: part.result.err()?, rows: rows.select(&part.rows)? });
-        match results.await {
-            Ok(parts) => parts.into_iter().filter_map(failure).collect(),
+        let results = results.await;
+        match results {
+            Ok(parts) => {
+                for part in &parts {
+                    let older = part.result.iter().flat_map(|answer| &answer.older);
+                    let older = older.filter_map(|at| Some(*part.rows.get(*at as usize)? as usize));
+                    let deletes = older.filter(|row| rows.op(*row) != RowOp::Upsert);
+                    self.superseded.extend(deletes.map(|row| rows.key(row).to_vec()));
+                }
+                parts.into_iter().filter_map(failure).collect()
+            }
             Err(error) => vec![FailedRows { rows: rows.clone(), error }],
         }
     }

@@ -1,5 +1,6 @@
 //! `stoa delete`: deletes rows of a feature group by key.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -67,18 +68,14 @@ impl DeleteCommand {
         );
         let columns = &group.definition().entity.keys;
         let rows = parse_keys(&format!("group {}", self.group), columns, &self.keys)?;
-        let event_time = match self.at {
-            Some(us) => us,
-            None => group.delete_time_us().await,
-        };
         if client.is_offline(&self.group).await? {
-            let batches = group.delete_batches(&distinct_keys(&group, &rows), event_time)?;
+            let batches = group.delete_batches(&distinct_keys(&group, &rows), time_of(&group, self.at).await)?;
             let batches = Vec::from_iter(batches.iter().map(|batch| stoa_protocol::text::binary(batch.bytes())));
             let Options { json, connect } = &self.options;
             let job = serde_json::json!({"command": "delete", "group": self.group, "batches": batches, "json": json});
             return python::execute(connect, job);
         }
-        let rows = delete(&group, distinct_keys(&group, &rows), event_time).await?;
+        let (rows, event_time) = delete(&group, distinct_keys(&group, &rows), self.at).await?;
         match self.options.json {
             true => print_line(&json(&group, &rows, event_time).to_string())?,
             false => print_text(&escape::join_lines(rows.iter().map(|row| line(&group, row))))?,
@@ -101,32 +98,43 @@ fn distinct_keys(group: &Group<QuicTransport>, rows: &Rows) -> Vec<Vec<KeyValue>
     keys
 }
 
-async fn delete(group: &Group<QuicTransport>, keys: Vec<Vec<KeyValue>>, event_time: i64) -> anyhow::Result<Vec<Row>> {
+async fn time_of(group: &Group<QuicTransport>, at: Option<i64>) -> i64 {
+    match at {
+        Some(us) => us,
+        None => group.delete_time_us().await,
+    }
+}
+
+/// Also returns the event time of the delete.
+async fn delete(
+    group: &Group<QuicTransport>,
+    keys: Vec<Vec<KeyValue>>,
+    at: Option<i64>,
+) -> anyhow::Result<(Vec<Row>, i64)> {
     let canonical: Vec<Vec<u8>> = keys.iter().map(|key| group.key(key)).collect::<Result<_, _>>()?;
-    // The key status only improves the message, and older nodes cannot report it, so a failure is ignored.
-    let before = group.key_statuses(&canonical, DELETE_DEADLINE).await.ok();
+    let stored = group.stored_rows(&canonical, DELETE_DEADLINE).await;
+    let event_time = time_of(group, at).await;
     // With a session, a batch whose response is lost is resent and applied once.
     let session = Some(OsEntropy.next_u128());
     let writer = group.writer(&[], WriterOptions { deadline: DELETE_DEADLINE, session, ..WriterOptions::default() })?;
     let row = |key: &Vec<KeyValue>| WriteRow { key: key.clone(), event_time, sequence: 0, values: None };
-    let mut newer = vec![false; keys.len()];
+    let mut older = BTreeSet::new();
     for batch in writer.write_rows(&keys.iter().map(row).collect::<Vec<_>>()).await? {
         let answer = batch.result.context("some rows may not have been deleted; it is safe to retry the command")?;
-        answer.older.iter().for_each(|at| newer[batch.rows[*at as usize] as usize] = true);
+        older.extend(answer.older.iter().map(|at| batch.rows[*at as usize] as usize));
     }
+    let kept = stored.kept_rows(event_time, &older).map_or(Vec::new(), |kept| kept.rows);
+    // This only improves the message, so a failure is ignored.
     let after = group.key_statuses(&canonical, DELETE_DEADLINE).await.ok();
-    let rows = keys.into_iter().enumerate().map(|(at, key)| {
-        let existed = before.as_ref().is_none_or(|before| matches!(before[at], KeyStatus::Row(_)));
-        // A delete can be older than some values of a row and newer than others, so check whether the row remains.
-        let remains = after.as_ref().is_some_and(|after| matches!(after[at], KeyStatus::Row(_)));
-        let outcome = match existed {
-            _ if newer[at] || remains => Outcome::Newer,
-            true => Outcome::Deleted,
-            false => Outcome::NotFound,
+    let rows = keys.into_iter().enumerate().map(|(row, key)| {
+        let outcome = match stored.status(row) {
+            _ if kept.contains(&row) || (at.is_some() && older.contains(&row)) => Outcome::Newer,
+            None | Some(KeyStatus::Row(_)) => Outcome::Deleted,
+            Some(_) => Outcome::NotFound,
         };
-        Row { key, outcome, status: after.as_ref().map(|after| after[at]) }
+        Row { key, outcome, status: after.as_ref().map(|after| after[row]) }
     });
-    Ok(rows.collect())
+    Ok((rows.collect(), event_time))
 }
 
 /// A tombstone does not tell a delete from an erasure, and not every reader may see the erasure list.

@@ -137,17 +137,17 @@ async fn encoders_refuse_older_clients_and_never_hide_an_outage() {
 
     let (view, mut rows) = (client.view("shop/encoded@1").await.unwrap(), Rows::new(&["id"]));
     rows.push(&[1.into()]).unwrap();
-    let matrix = async |deadline| {
-        let answer = view.get(&rows, &ReadOptions { deadline, ..ReadOptions::default() }).await.unwrap();
+    let matrix = async |deadline, partial| {
+        let answer = view.get(&rows, &ReadOptions { deadline, partial, ..ReadOptions::default() }).await.unwrap();
         let mut matrix = Vec::new();
-        answer.append_matrix(&Vec::from_iter(answer.columns()), -9.0, &mut matrix).unwrap();
-        matrix
+        answer.append_matrix(&Vec::from_iter(answer.columns()), -9.0, &mut matrix).ok().map(|_| matrix)
     };
-    assert_eq!(matrix(LIMIT).await, [2.5, 0.0, 1.0]);
+    assert_eq!(matrix(LIMIT, false).await.unwrap(), [2.5, 0.0, 1.0]);
     for node in 1..=3 {
         cluster.stop(node).await;
     }
-    assert_eq!(matrix(Duration::from_millis(50)).await, [-9.0; 3]);
+    assert_eq!(matrix(Duration::from_millis(50), false).await, None);
+    assert_eq!(matrix(Duration::from_millis(50), true).await.unwrap(), [-9.0; 3]);
 }
 
 #[tokio::test]

@@ -69,6 +69,13 @@ pub struct Written {
     applied: u32,
     /// Indexes of the rows that were ignored because a newer event, or one with the same event ID, exists.
     older: Vec<u32>,
+    /// For a delete with `at`, the indexes of the rows that stay because they are dated in the future. If the caller may not
+    /// read, it has those in `older`. Absent if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    future_rows: Option<Vec<u32>>,
+    /// The latest event time of those rows, if it is known. As `at`, it deletes them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    future_time: Option<String>,
     /// Pass as `at_least` in a read that must reflect this write.
     position: String,
     /// The checks with `mostly` or `on_failure: warn` that some of the written rows failed. Absent if there are none.
@@ -213,35 +220,40 @@ pub(super) async fn delete_rows(input: Input) -> ApiResult<Written> {
 
 async fn delete(Input(caller, path, payload): Input) -> ApiResult<Written> {
     let (group, context) = (caller.writable_group(&path).await?, &caller.context);
-    let (request, now_us): (DeleteRequest, _) = (payload.json().await?, cluster_time_us(&caller).await?);
+    let request: DeleteRequest = payload.json().await?;
     let (columns, by_columns, by_rows) = (&group.entity.keys, request.keys.as_ref(), request.rows.as_deref());
     let Work { memory, cpu_ns } = parse::keys_work(columns, by_columns, by_rows, READ_ROWS_MAX);
     context.admit(Work { memory: DELETE_KEY_COPIES * memory, cpu_ns: DELETE_KEY_COPIES * cpu_ns }).await?;
     let keys = parse::rows(&group.full_name(), columns, by_columns, by_rows)?;
+    let key = |row| Vec::from_iter((0..keys.columns().len()).map(|column| keys.value(row, column).clone()));
+    let target = open(&caller, &group);
+    let canonical: Result<Vec<_>, _> = (0..keys.len()).map(|row| target.key(&key(row))).collect();
+    // The write reports an invalid key, and needs most of the time.
+    let stored = target.stored_rows(&canonical.unwrap_or_default(), context.time_left(DEADLINE_DEFAULT)? / 4).await;
+    let now_us = cluster_time_us(&caller).await?;
     // Writers date their events by wall clocks, which can be ahead of cluster time.
     let wall_us =
         Some(RealClock.wall().0).filter(|us| group.event_time.is_some() && *us < now_us + EVENT_FUTURE_US_MAX);
-    let event_time =
-        request.at.map_or(Ok(wall_us.unwrap_or(now_us).max(now_us)), |at| event_time(&group, 0, "at", at, now_us))?;
-    let key = |row| (0..keys.columns().len()).map(|column| keys.value(row, column).clone()).collect();
+    let latest_us = wall_us.unwrap_or(now_us).max(now_us);
+    let event_time = request.at.map_or(Ok(latest_us), |at| event_time(&group, 0, "at", at, now_us))?;
     let rows: Vec<_> =
         (0..keys.len()).map(|row| WriteRow { key: key(row), event_time, sequence: 0, values: None }).collect();
-    let target = open(&caller, &group);
     let (writer, mut outcome) = (target.writer(&[], options(&caller)?)?, Outcome::default());
     let results = writer.check_rows(&rows).await?;
     context.set_may_have_written(None);
     outcome.add(&group, 0, writer.write_rows(&rows).await.map_err(Problem::from))?;
-    if request.at.is_none() {
-        // The lookup must leave time for the response.
-        let deadline = context.time_left(DEADLINE_DEFAULT).unwrap_or_default() / 2;
-        let older = outcome.older.iter().map(|row| *row as usize).collect();
-        if let Some(kept) = target.kept_rows(&rows, &older, deadline).await {
+    let older = outcome.older.iter().map(|row| *row as usize).collect();
+    let mut written = outcome.finish(results);
+    if let Some(kept) = stored.kept_rows(latest_us.max(event_time), &older) {
+        if request.at.is_none() {
             let mut problem = Problem::new(ErrorCode::Conflict, kept.to_string());
             problem.may_have_written = Some(true);
             return Err(problem);
         }
+        written.0.future_rows = Some(kept.rows.iter().map(|row| *row as u32).collect());
+        written.0.future_time = kept.event_time_us.map(stoa_protocol::text::timestamp);
     }
-    Ok(outcome.finish(results))
+    Ok(written)
 }
 
 async fn cluster_time_us(caller: &ApiCaller) -> Result<i64, Problem> {
@@ -365,6 +377,8 @@ impl Outcome {
         Json(Written {
             applied: self.applied,
             older: self.older,
+            future_rows: None,
+            future_time: None,
             position: encode_token(&self.position),
             warnings: (!failed.is_empty()).then(|| CheckResult::all(&failed)),
         })

@@ -20,8 +20,9 @@ public final class Answer implements AutoCloseable {
      *
      * @param request its JSON
      * @param timeUs when a node began it, or 0 if the view had no {@code logging}
+     * @param isPartial whether it allows partial results
      */
-    record Origin(String view, byte[] request, long timeUs) {
+    record Origin(String view, byte[] request, long timeUs, boolean isPartial) {
         boolean isLogged() {
             return timeUs != 0;
         }
@@ -104,6 +105,13 @@ public final class Answer implements AutoCloseable {
         }
     }
 
+    void checkMayFill() {
+        if (!complete && !origin.isPartial()) {
+            throw new StoaException.Unavailable(
+                    "some values of " + origin.view() + " are unavailable; Read.partial() allows partial results");
+        }
+    }
+
     /** A new vector that is closed with this answer. */
     synchronized FieldVector load(Slot slot) {
         checkOpen();
@@ -114,7 +122,7 @@ public final class Answer implements AutoCloseable {
 
     static Answer decode(ByteBuffer body, int rows, BufferAllocator allocator, AtomicReference<Layout> cached)
             throws IOException {
-        return decode(new Origin("", new byte[0], 0), body, rows, allocator, cached);
+        return decode(new Origin("", new byte[0], 0, false), body, rows, allocator, cached);
     }
 
     /** {@code cached} holds the layout of the view's last response. */

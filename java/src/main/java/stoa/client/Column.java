@@ -104,11 +104,13 @@ public final class Column {
      * Bool becomes 0 or 1, and a FixedArray takes {@link #width} places.
      *
      * @param missing replaces null, whatever its {@link #status}
+     * @throws StoaException.Unavailable if the answer is incomplete, unless the read was {@link Read#partial}
      * @throws ClassCastException if the feature has another type
      * @throws IndexOutOfBoundsException if the array or the stride is too small
      */
     public void fill(float[] into, int offset, int stride, float missing) {
         answer.checkOpen();
+        answer.checkMayFill();
         int rows = answer.rows(), width = width();
         boolean isWhole = isInteger() || slot.type() == MinorType.BIT;
         boolean isDecimal = slot.type() == MinorType.DECIMAL;

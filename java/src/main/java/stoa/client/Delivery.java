@@ -15,7 +15,7 @@ final class Delivery {
     interface Calls {
         GroupDefinition describe(Duration deadline);
 
-        void write(Write write, Duration deadline);
+        FutureRows write(Write write, Duration deadline);
     }
 
     interface Progress {
@@ -63,8 +63,12 @@ final class Delivery {
         while (!parts.isEmpty()) {
             RowBatch part = parts.pop();
             try {
-                calls.write(part.toWrite(), Duration.ofNanos(leftNs()));
-                progress.written(part.rows().size());
+                FutureRows future = calls.write(part.toWrite(), Duration.ofNanos(leftNs()));
+                int kept = part.header().isAsOfNow() ? future.rows().size() : 0;
+                if (kept > 0) {
+                    progress.rejected(future.in(part));
+                }
+                progress.written(part.rows().size() - kept);
                 restartTimeout();
             } catch (RuntimeException error) {
                 if (!recover(part, error)) {

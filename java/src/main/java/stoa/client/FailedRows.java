@@ -17,7 +17,7 @@ public final class FailedRows {
         return batch.rows().size();
     }
 
-    /** The rows, or the keys to delete, as in JSON: times and bytes are strings, and fractions BigDecimal. */
+    /** The rows, or the keys to delete, as in JSON: times are strings, Binary is hexadecimal, fractions are BigDecimal. */
     public List<Map<String, Object>> rows() {
         return batch.rows().stream()
                 .map(row -> Write.convert(Json.parseRow(row), (name, value) -> Json.withHex(value)))

@@ -18,6 +18,7 @@ import java.util.Set;
  * @param keyTypes by the name of the key column
  * @param required the key columns and the event time
  * @param columns those and the features
+ * @param textColumns those that read bytes as UTF-8
  * @param clusterTime when the node responded, or 1970 if it did not say
  * @param receivedNs the value of {@link System#nanoTime} after that
  */
@@ -25,10 +26,13 @@ record GroupDefinition(
         Map<String, String> keyTypes,
         Set<String> required,
         Set<String> columns,
+        Set<String> textColumns,
         boolean hasEventTime,
         boolean hasAggregates,
         Instant clusterTime,
         long receivedNs) {
+
+    private static final Set<String> TEXT_TYPES = Set.of("String", "Json", "Array<String>");
 
     static Request<GroupDefinition> request(String group) {
         return Request.get("v1/groups/" + group, GroupDefinition::decode);
@@ -97,8 +101,17 @@ record GroupDefinition(
             columns.add(feature.path("name").asText());
             hasAggregates |= feature.hasNonNull("aggregate");
         }
+        Set<String> textColumns = new LinkedHashSet<>();
+        for (JsonNode list : List.of(body.path("keys"), body.path("features"))) {
+            for (JsonNode column : list) {
+                if (TEXT_TYPES.contains(column.path("type").asText())) {
+                    textColumns.add(column.path("name").asText());
+                }
+            }
+        }
+        boolean hasEventTime = body.hasNonNull("event_time");
         Instant clusterTime = Instant.EPOCH.plus(response.clusterTimeUs(), ChronoUnit.MICROS);
         return new GroupDefinition(
-                keyTypes, required, columns, body.hasNonNull("event_time"), hasAggregates, clusterTime, receivedNs);
+                keyTypes, required, columns, textColumns, hasEventTime, hasAggregates, clusterTime, receivedNs);
     }
 }

@@ -7,6 +7,9 @@ import com.fasterxml.jackson.databind.ObjectMapper;
 import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.lang.reflect.Array;
+import java.nio.ByteBuffer;
+import java.nio.charset.CharacterCodingException;
+import java.nio.charset.StandardCharsets;
 import java.time.Instant;
 import java.time.LocalDate;
 import java.util.Collection;
@@ -59,6 +62,21 @@ final class Json {
             case List<?> items -> items.stream().map(Json::withHex).toList();
             case null, default -> value;
         };
+    }
+
+    /** A result of {@link #value} for a column of text, with its bytes decoded. A node rejects those that are not UTF-8. */
+    static Object withText(Object value) {
+        if (value instanceof Map<?, ?> hex) {
+            var bytes = ByteBuffer.wrap(HexFormat.of().parseHex((String) hex.get(BYTES)));
+            try {
+                return StandardCharsets.UTF_8.newDecoder().decode(bytes).toString();
+            } catch (CharacterCodingException _) {
+                return value;
+            }
+        }
+        return value instanceof List<?> items
+                ? items.stream().map(Json::withText).toList()
+                : value;
     }
 
     static boolean isInteger(Object value) {

@@ -17,16 +17,19 @@ public final class Read {
     private final Map<String, List<Object>> keys;
     private final Map<String, List<Object>> inputs;
     private final Map<String, Object> options;
+    final boolean isPartial;
 
     private Read(
             String view,
             Map<String, List<Object>> keys,
             Map<String, List<Object>> inputs,
-            Map<String, Object> options) {
+            Map<String, Object> options,
+            boolean isPartial) {
         this.view = view;
         this.keys = keys;
         this.inputs = inputs;
         this.options = options;
+        this.isPartial = isPartial;
     }
 
     /** Such as {@code shop/rank@1}. */
@@ -34,7 +37,7 @@ public final class Read {
         if (!NAME.matcher(name).matches()) {
             throw new IllegalArgumentException(name + " is not of the form PROJECT/VIEW@VERSION");
         }
-        return new Read(name, Map.of(), Map.of(), Map.of());
+        return new Read(name, Map.of(), Map.of(), Map.of(), false);
     }
 
     /**
@@ -49,7 +52,8 @@ public final class Read {
                         column,
                         values.stream().map(value -> Json.key(column, value)).toList()),
                 inputs,
-                options);
+                options,
+                isPartial);
     }
 
     public Read keys(String column, long... values) {
@@ -72,7 +76,7 @@ public final class Read {
     public Read input(String name, List<?> values) {
         List<Object> encoded =
                 values.stream().map(value -> Json.value(name, value)).toList();
-        return new Read(view, keys, with(inputs, name, encoded), options);
+        return new Read(view, keys, with(inputs, name, encoded), options, isPartial);
     }
 
     /** The answer has all that was acknowledged before the read. Else the nearest replica answers. */
@@ -93,6 +97,11 @@ public final class Read {
     /** The answer has the write that gave this {@code position}. */
     public Read atLeast(String position) {
         return option("at_least", Objects.requireNonNull(position, "position"));
+    }
+
+    /** Allows partial results: {@link Answer#fill} then treats {@link Status#UNAVAILABLE} values like missing ones. */
+    public Read partial() {
+        return new Read(view, keys, inputs, options, true);
     }
 
     int rows() {
@@ -122,7 +131,7 @@ public final class Read {
     }
 
     private Read option(String name, Object value) {
-        return new Read(view, keys, inputs, with(options, name, value));
+        return new Read(view, keys, inputs, with(options, name, value), isPartial);
     }
 
     private static <V> Map<String, V> with(Map<String, V> old, String name, V value) {

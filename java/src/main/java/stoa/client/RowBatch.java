@@ -14,10 +14,11 @@ record RowBatch(Header header, List<byte[]> rows) {
      * @param columns null for deletes
      * @param at the event time of deletes, or null for the node's time
      * @param calledNs if {@code at} is from the local clock, the value of {@link System#nanoTime} then; otherwise null
+     * @param isAsOfNow whether the writer has chosen {@code at}, so that no row is meant to stay
      */
-    record Header(String group, Set<String> columns, Instant at, Long calledNs) {
+    record Header(String group, Set<String> columns, Instant at, Long calledNs, boolean isAsOfNow) {
         Header(String group, Set<String> columns, Instant at) {
-            this(group, columns, at, null);
+            this(group, columns, at, null, false);
         }
 
         boolean isDelete() {

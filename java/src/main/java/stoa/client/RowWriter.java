@@ -84,13 +84,13 @@ public final class RowWriter implements AutoCloseable {
 
     /**
      * Adds deletes as of now, by cluster time or the local clock, whichever is later. Each map holds the key columns of
-     * one row. Newer values are kept.
+     * one row. A delete fails later with the code {@code Conflict} if its row stays because it is dated in the future.
      */
     public void delete(List<? extends Map<String, ?>> keys) {
         // The time of sending would also delete the rows that are added in the meantime. Without event times, a node
         // dates both in the order of their requests.
         var header = definition.hasEventTime()
-                ? new RowBatch.Header(group, null, Instant.now(), System.nanoTime())
+                ? new RowBatch.Header(group, null, Instant.now(), System.nanoTime(), true)
                 : new RowBatch.Header(group, null, null);
         delete(keys, header);
     }
@@ -219,6 +219,7 @@ public final class RowWriter implements AutoCloseable {
                 throw new IllegalArgumentException(group + ": " + why);
             });
         }
+        values.replaceAll((name, value) -> definition.textColumns().contains(name) ? Json.withText(value) : value);
         byte[] json = Json.encode(values);
         if (json.length > ROW_BYTES_MAX) {
             throw new IllegalArgumentException("the row takes more than 8 MiB as JSON");
@@ -264,7 +265,7 @@ public final class RowWriter implements AutoCloseable {
             }
         }
         Instant at = Collections.max(List.of(header.at(), definition.clusterTimeAt(header.calledNs())));
-        return new RowBatch(new RowBatch.Header(group, null, at), batch.rows());
+        return new RowBatch(new RowBatch.Header(group, null, at, null, true), batch.rows());
     }
 
     private Delivery.Stop deliver(RowBatch batch, Delivery.Progress progress) {

@@ -137,8 +137,8 @@ public final class StoaClient implements AutoCloseable {
             }
 
             @Override
-            public void write(Write write, Duration deadline) {
-                StoaClient.this.write(write, deadline);
+            public FutureRows write(Write write, Duration deadline) {
+                return StoaClient.this.write(write, deadline).futureRows;
             }
         };
         var writer = new RowWriter(group, options, calls, listeners, writers::remove);
@@ -232,7 +232,7 @@ public final class StoaClient implements AutoCloseable {
         int rows = read.rows();
         byte[] json = read.json();
         return new Request<>(Request.Kind.READ, path, json, reply -> {
-            var origin = new Answer.Origin(read.name(), json, reply.readTimeUs());
+            var origin = new Answer.Origin(read.name(), json, reply.readTimeUs(), read.isPartial);
             return Answer.decode(origin, reply.body(), rows, allocator, layout);
         });
     }

@@ -42,6 +42,10 @@ public abstract sealed class StoaException extends RuntimeException {
         Unavailable(Problem problem, List<IOException> failures) {
             super("no node could serve the request", problem, failures);
         }
+
+        Unavailable(String message) {
+            super(message, null, List.of());
+        }
     }
 
     /** The caller's time is used up. */

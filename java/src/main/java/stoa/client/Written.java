@@ -10,12 +10,14 @@ import java.util.Map;
 
 /** The result of a write or delete, which is durable in at least two zones. */
 public final class Written {
+    final FutureRows futureRows;
     private final int applied;
     private final String position;
     private final List<Integer> older = new ArrayList<>();
     private final Map<String, Long> warnings = new LinkedHashMap<>();
 
     private Written(JsonNode body) {
+        futureRows = FutureRows.of(body);
         applied = body.path("applied").asInt();
         position = body.path("position").asText();
         body.path("older").forEach(row -> older.add(row.asInt()));

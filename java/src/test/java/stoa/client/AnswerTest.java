@@ -88,6 +88,22 @@ class AnswerTest {
     }
 
     @Test
+    void anIncompleteAnswerFillsNothingUnlessTheReadAllowsPartialResults() throws IOException {
+        byte[] body = MockNode.arrow(0, 4);
+        float[] floats = new float[2];
+        try (Answer answer = decode(body, 2)) {
+            assertThrows(StoaException.Unavailable.class, () -> answer.fill(floats, -1));
+            assertArrayEquals(new float[2], floats);
+        }
+        var origin = new Answer.Origin(
+                "", new byte[0], 0, Read.view("a/b@1").partial().key("id", 1).isPartial);
+        try (Answer answer = Answer.decode(origin, ByteBuffer.wrap(body), 2, allocator, new AtomicReference<>())) {
+            answer.fill(floats, -1);
+            assertArrayEquals(new float[] {7, -1}, floats);
+        }
+    }
+
+    @Test
     void fillWritesOnlyItsOwnPlaces() throws IOException {
         try (Answer answer = decode(MockNode.arrow(0, 1), 2)) {
             float[] floats = new float[4];

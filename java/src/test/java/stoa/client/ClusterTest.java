@@ -342,6 +342,28 @@ class ClusterTest {
     }
 
     @Test
+    void aBufferedDeleteAsOfNowFailsIfItsRowStays() throws Exception {
+        try (var client = cluster().key(given("WRITER")).build();
+                RowWriter writer = client.rowWriter("lab/all@1")) {
+            writer.write(Map.of("id", 41, "at", MOMENT, "small", 1));
+            writer.write(Map.of("id", 42, "at", Instant.now().plusSeconds(240), "small", 1));
+            writer.delete(List.of(Map.of("id", 42)), MOMENT);
+            writer.flush();
+            writer.delete(List.of(Map.of("id", 41), Map.of("id", 42)));
+            assertThrows(BufferedWriteException.class, writer::flush);
+            FailedRows kept = writer.takeFailed().getFirst();
+            assertEquals(List.of(Map.of("id", 42)), kept.rows());
+            String message = kept.error().getMessage();
+            writer.delete(kept.rows(), Instant.parse(message.substring(message.lastIndexOf(' ') + 1)));
+            writer.flush();
+            try (Answer answer = client.read(READ.keys("id", 41, 42).linearizable(), LONG)) {
+                assertEquals(Status.NOT_FOUND, answer.column("small").status(0));
+                assertEquals(Status.NOT_FOUND, answer.column("small").status(1));
+            }
+        }
+    }
+
+    @Test
     void badBufferedEventsFailAloneAndTheOthersCountOnce() throws Exception {
         Instant now = Instant.now();
         try (var client = cluster().key(given("WRITER")).build()) {

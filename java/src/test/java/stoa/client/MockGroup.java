@@ -61,7 +61,7 @@ final class MockGroup implements MockNode.Handler {
 
     private byte[] describe() {
         List<Object> described = new ArrayList<>();
-        features.forEach(name -> described.add(Map.of("name", name)));
+        features.forEach(name -> described.add(Map.of("name", name, "type", name.equals("m") ? "String" : "Binary")));
         if (traits.contains("aggregate")) {
             described.add(Map.of("name", "seen", "aggregate", Map.of()));
         }

@@ -256,11 +256,12 @@ class RowWriterTest extends MockFixture {
 
             @Override
             public GroupDefinition describe(Duration deadline) {
-                return new GroupDefinition(Map.of(), Set.of(), Set.of("n", "m"), true, false, Instant.EPOCH, 0);
+                return new GroupDefinition(
+                        Map.of(), Set.of(), Set.of("n", "m"), Set.of(), true, false, Instant.EPOCH, 0);
             }
 
             @Override
-            public void write(Write write, Duration deadline) {
+            public FutureRows write(Write write, Duration deadline) {
                 var quota = new Problem(429, "QuotaExceeded", 1011, "why", Duration.ZERO);
                 throw new StoaException.Unavailable(throttled-- > 0 ? quota : null, List.of());
             }
@@ -293,6 +294,17 @@ class RowWriterTest extends MockFixture {
         Instant at =
                 Instant.parse(Json.parseOrMissing(body.getBytes()).path("at").asText());
         assertTrue(at.isAfter(earliest) && at.isBefore(latest), body);
+    }
+
+    @Test
+    void failedRowsHaveTheBytesOfATextColumnAsText() {
+        group.faults.add(() -> MockGroup.refusal(403, "Forbidden", false));
+        RowWriter writer = open(LAZY);
+        writer.write(Map.of("id", 1, "at", 1, "n", new byte[] {'a'}, "m", new byte[] {'a'}));
+        assertThrows(BufferedWriteException.class, writer::flush);
+        assertEquals(
+                List.of(Map.of("id", 1, "at", 1, "n", "61", "m", "a")),
+                writer.takeFailed().getFirst().rows());
     }
 
     @Test
@@ -404,14 +416,15 @@ class RowWriterTest extends MockFixture {
         var calls = new Delivery.Calls() {
             @Override
             public GroupDefinition describe(Duration deadline) {
-                return new GroupDefinition(Map.of(), Set.of(), Set.of("n"), true, true, Instant.EPOCH, 0);
+                return new GroupDefinition(Map.of(), Set.of(), Set.of("n"), Set.of(), true, true, Instant.EPOCH, 0);
             }
 
             @Override
-            public void write(Write write, Duration deadline) {
+            public FutureRows write(Write write, Duration deadline) {
                 List<JsonNode> values =
                         Json.parseOrMissing(write.request.body()).findValues("n");
                 node.accept(values.stream().map(JsonNode::asInt).toList(), deadline);
+                return FutureRows.NONE;
             }
         };
         var writer = new RowWriter(MockGroup.NAME, options, calls, new Listeners(List.of()), closed -> {});
