@@ -17,6 +17,7 @@ from stoa._load_job import LoadJob
 from stoa.offline._writes import offline_write
 from support import command
 from test_backfill import table_of
+from test_delta import run
 from test_replace import NOW, frame, load, read
 
 KEYS = range(1_500)
@@ -128,6 +129,16 @@ def test_runs_into_an_offline_only_group_add_rows_without_event_times_once(defin
     reports = at_once(*[partial(group.write, rows, progress=pausing(both.wait)) for _ in range(2)])
     assert sorted(report.loaded_before for report in reports) == [False, True]
     assert len(all_rows(table_of(group))) == len(KEYS)
+
+
+def test_a_repeat_into_offline_only_aggregates_without_event_times_counts_once(client, define):
+    group, _ = define({"x": "Int64"}, aggregates=[TOTAL], **OFFLINE)
+    rows = {"id": KEYS, "x": KEYS}
+    for name in "ab":
+        pq.write_table(pa.table({"id": [1], "x": [ord(name)]}), f"{name}.parquet")
+    assert [group.write(source).loaded_before for source in (rows, "a.parquet", rows)] == [False, False, True]
+    assert run(client, "load", group.name, "a.parquet", "b.parquet").returncode == 0
+    assert len(all_rows(table_of(group))) == len(KEYS) + 2
 
 
 def test_a_replacement_is_refused_while_another_load_is_writing(define):

@@ -117,7 +117,7 @@ class PartWriter:
         batch = to_batch(self._native, frame, token.options)
         arguments = arguments_of(token.options) | {"dry_run": False, "on_bad": "skip"}
 
-        def identify(fingerprint: str, _rows: int | None) -> None:
+        def identify(fingerprint: str, _undated: str, _rows: int | None) -> None:
             # Events count in any order, whereas the order of other rows decides ties.
             position = part.index, part.rows_read
             part.digest += hash_rows(batch) if token.spec.aggregates else digest_of(position, fingerprint)

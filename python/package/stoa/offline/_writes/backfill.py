@@ -50,7 +50,7 @@ from .._tables.row_hash import MODULUS
 from .._tables.segments import END_US, START_US, Span
 from .._tables.state import BLOCK_ROWS, Backfill, State, first_order_of
 from .._tables.table import CommitConflict, Table
-from .conversion import CommandLineResult, CompletedBefore, convert_file
+from .conversion import CommandLineResult, CompletedBefore, Start, convert_file
 
 # How far in the future an event time may be. The limit is the same as for online writes.
 _FUTURE_US_MAX = 300 * 10**6
@@ -63,8 +63,7 @@ _TIES_NOTE = (
 _EVENTS_NOTE = "these events replace no earlier ones; an event that the history already had now counts twice"
 _DRY_RUN_NOTE = "a dry run does not check whether these events overlap those in the history"
 
-_Start = Callable[[str, int | None], None]
-_Convert = Callable[[_Start, Callable[[bytes], None]], WriteReport]
+_Convert = Callable[[Start, Callable[[bytes], None]], WriteReport]
 
 
 @dataclass(frozen=True, repr=False)
@@ -164,7 +163,8 @@ def backfill_parts(
 
     def fill(attempt: Attempt) -> BackfillPart:
         total = combined(write(attempt.start(known, rows, parts)), options)
-        attempt.name = attempt.name or f"{digest_of(total.digest % MODULUS, meaning):032x}"
+        options_given = [None, *meaning[1:]] if attempt.ignores_load_time else meaning
+        attempt.name = attempt.name or f"{digest_of(total.digest % MODULUS, options_given):032x}"
         return total
 
     return run_attempts(group, native, timed, meter, fill, input)
@@ -207,8 +207,9 @@ def _backfill(
     def fill(attempt: Attempt) -> BackfillPart:
         writers: list[PartWriter] = []
 
-        def start(fingerprint: str, rows: int | None) -> None:
-            writers.append(stack.enter_context(attempt.start(fingerprint, rows).writer(native, 0, meter, rows or 0)))
+        def start(dated: str, undated: str, rows: int | None) -> None:
+            token = attempt.start(undated if attempt.ignores_load_time else dated, rows)
+            writers.append(stack.enter_context(token.writer(native, 0, meter, rows or 0)))
 
         with ExitStack() as stack:
             read = convert(start, lambda batch: writers[0].add_batch(batch))
@@ -334,6 +335,8 @@ class Attempt:
         self.name = str(options["name"]) if options.get("name") else None
         """The caller's name for the backfill, or else the fingerprint of its input."""
         self._applies_once, self._dry_run = bool(self.name or self.spec.aggregates), bool(options.get("dry_run"))
+        self.ignores_load_time = False
+        """Whether the same input with another load time is a repeat."""
         self.record: Callable[[State, Backfill], State] | None = None
         """Replaces the usual way of adding the backfill to the state. It is called even if there are no rows."""
         self.remedy: Callable[[Overlap], str] = lambda _: "Leave out that period, including both ends"

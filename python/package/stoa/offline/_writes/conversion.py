@@ -17,6 +17,9 @@ from ..._settings import Settings
 from ..._temporary import message_file
 from ..._write import WriteOptions, run_load
 
+Start = Callable[[str, str, int | None], None]
+"""Takes the fingerprint of an input with and without the load time, and its number of rows."""
+
 
 class CompletedBefore(Exception):
     """An earlier run has added the same rows."""
@@ -54,7 +57,7 @@ def convert_file(
     file: str | os.PathLike[str],
     options: WriteOptions,
     result_type: type[ProcessResult],
-    start: Callable[[str, int | None], None],
+    start: Start,
     emit: Callable[[bytes], None],
 ) -> WriteReport:
     """Like `_native.convert_frame`. An exception from `start` or `emit` ends the program."""
@@ -95,17 +98,16 @@ def running(
         yield process.stdout, end
 
 
-def _receive(
-    output: IO[bytes], path: TrackedPath, start: Callable[[str, int | None], None], emit: Callable[[bytes], None]
-) -> str:
+def _receive(output: IO[bytes], path: TrackedPath, start: Start, emit: Callable[[bytes], None]) -> str:
     """Returns the report, or "" if the program ended without one."""
     repeat: CompletedBefore | None = None
     while (line := output.readline()).endswith(b"\n"):
         message = json.loads(line)
-        if "fingerprint" in message:
+        if "fingerprints" in message:
             path.table = message.get("table")
             try:
-                start(message["fingerprint"], message["rows"])
+                dated, undated = message["fingerprints"]
+                start(dated, undated, message["rows"])
             except CompletedBefore as error:
                 if not (path.is_tracked and path.table) or path.table.get("is_settled", True):
                     raise
