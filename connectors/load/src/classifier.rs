@@ -20,15 +20,16 @@ const ERASURES_DEADLINE: Duration = Duration::from_secs(10);
 pub(super) const ERASED: &str = "some of the rows that were not written belong to keys that `stoa forget` has erased. \
     They are stored nowhere, not even in history, and stay blocked permanently";
 
-/// Whether an erasure blocks any of the rows that were not written. False if that cannot be determined.
-pub(super) async fn has_erased<T: Transport>(classifiers: &[RowClassifier<T>]) -> bool {
-    let Some(group) = classifiers.iter().find(|of| !of.unwritten.is_empty()).map(|of| &of.group) else { return false };
+/// How many of the rows that were not written are blocked by an erasure. 0 if that cannot be determined.
+pub(super) async fn count_erased<T: Transport>(classifiers: &[RowClassifier<T>]) -> u64 {
+    let Some(group) = classifiers.iter().find(|of| !of.unwritten.is_empty()).map(|of| &of.group) else { return 0 };
     let Ok(Ok(erasures)) =
         stoa_env::timeout(ERASURES_DEADLINE, group.client().erasure_filter(group.definition())).await
     else {
-        return false;
+        return 0;
     };
-    classifiers.iter().flat_map(|of| &of.unwritten).any(|(key, time_us)| erasures.blocks(key, *time_us))
+    classifiers.iter().flat_map(|of| &of.unwritten).filter(|(key, time_us)| erasures.blocks(key, *time_us)).count()
+        as u64
 }
 
 /// Classifies the rows of one partition.

@@ -80,6 +80,8 @@ pub struct LoadReport {
     pub rows_before: u64,
     /// Rows that changed nothing because the stored row was newer.
     pub rows_older: u64,
+    /// Those of them that an erasure blocks, as far as they were looked up.
+    pub rows_erased: u64,
     /// The number of invalid rows.
     pub rows_bad: u64,
     /// The first invalid rows.
@@ -100,9 +102,9 @@ impl LoadReport {
         self.rows_before > 0 && self.rows_before == self.rows_acknowledged
     }
 
-    /// The rows that this run sent and that reads do not return. History has them, unless their keys were erased.
+    /// The rows that this run sent and that reads do not return, but history keeps.
     pub fn rows_not_served(&self) -> u64 {
-        self.rows_acknowledged.saturating_sub(self.rows_before + self.fates.written)
+        self.rows_acknowledged.saturating_sub(self.rows_before + self.fates.written + self.rows_erased)
     }
 
     /// A warning for the user if the load produced no readable rows, or left a [difference](Self::difference).
@@ -116,6 +118,11 @@ impl LoadReport {
         differs.then_some("the feature group differs from the input; the notes say how")
     }
 
+    /// Whether some rows belong to erased keys. They are among the `deleted` and `unchanged` ones.
+    pub fn has_erased(&self) -> bool {
+        self.rows_erased > 0
+    }
+
     fn why_unreadable(&self) -> Option<&'static str> {
         let Self { rows_read, rows_bad, fates, .. } = self;
         if *rows_read == 0 {
@@ -124,6 +131,10 @@ impl LoadReport {
         if fates.readable() > 0 {
             return None;
         }
+        let deleted = match self.has_erased() {
+            true => "no rows from the file are readable: see the note on erased keys",
+            false => "no rows from the file are readable: their keys were deleted at a later event time",
+        };
         // The most frequent reason is the likely one.
         let reasons = [
             (*rows_bad, "no rows from the file are readable: they were rejected; see the errors above"),
@@ -132,7 +143,7 @@ impl LoadReport {
                 "no rows from the file are readable: their event times are too old. Check the event time column and \
              its unit",
             ),
-            (fates.deleted, "no rows from the file are readable: their keys were deleted at a later event time"),
+            (fates.deleted, deleted),
         ];
         reasons.into_iter().max_by_key(|(rows, _)| *rows).filter(|(rows, _)| *rows > 0).map(|(_, why)| why)
     }
@@ -147,6 +158,7 @@ impl LoadReport {
         self.add_rows(other.rows_read, other.rows_bad, other.bad.clone());
         self.rows_acknowledged += other.rows_acknowledged;
         self.rows_before += other.rows_before;
+        self.rows_erased += other.rows_erased;
         self.fates.add(&other.fates);
     }
 

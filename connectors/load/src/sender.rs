@@ -14,7 +14,7 @@ use stoa_protocol::message::WriteAnswer;
 use stoa_protocol::{ErrorCode, PartitionId};
 use tokio::sync::mpsc;
 
-use super::classifier::{ERASED, RowClassifier, has_erased};
+use super::classifier::{ERASED, RowClassifier, count_erased};
 use super::session_writer::{PendingBatch, SessionWriter};
 use super::{Acknowledged, LoadReport, LoadSession, Progress, ReadyBatch, RowOutcomes};
 
@@ -71,7 +71,7 @@ struct Totals {
     /// Events with IDs whose first response was lost. A repeated response has no counts.
     resent: usize,
     fates: RowOutcomes,
-    has_erased: bool,
+    rows_erased: u64,
     first_failure: Option<BatchFailure>,
     denial: Option<WriteError>,
     /// Whether any batch was applied, or may have been.
@@ -145,7 +145,8 @@ impl<T: Transport> BatchSender<T> {
         report.rows_before = totals.acknowledged.values().map(|done| done.rows_before).sum();
         report.rows_older = totals.rows_older;
         report.fates = totals.fates;
-        report.notes.extend(totals.has_erased.then(|| ERASED.into()));
+        report.rows_erased = totals.rows_erased;
+        report.notes.extend(report.has_erased().then(|| ERASED.into()));
         if totals.unchecked > 0 {
             report.notes.push(format!(
                 "{} events were counted without a duplicate check, because their keys no longer remember IDs that old. \
@@ -209,8 +210,8 @@ async fn write_all<T: Transport>(
         return;
     }
     let classifiers = Vec::from_iter(classifiers.into_values());
-    let has_erased = has_erased(&classifiers).await;
-    shared.totals().has_erased = has_erased;
+    let rows_erased = count_erased(&classifiers).await;
+    shared.totals().rows_erased = rows_erased;
     let queries: Vec<_> = classifiers.into_iter().map(RowClassifier::tombstoned).collect();
     let mut answers = stream::iter(queries).buffer_unordered(CONCURRENT_QUERIES_MAX);
     while let Some(tombstoned) = answers.next().await {
