@@ -268,7 +268,8 @@ class Cluster(NodeProcesses):
     def train(self, view: str, labels: Iterable[tuple[int, str]], **options: Any) -> list[Any] | str:
         """The features for (key, time) labels, shaped like the result of `read`. An error is "TYPE: MESSAGE"."""
         rows = [{"customer_id": key, "t": at} for key, at in labels]
-        options = {"wait": False, "accept": "label-leak"} | options
+        options.setdefault("wait", False)
+        options.setdefault("accept", "label-leak")
         try:
             with self.client() as client:
                 made = client.view(f"{view}@1").training_set(rows, time="t", progress=False, **options)
