@@ -1,6 +1,7 @@
 //! Refuses an input in which nothing decides which of a key's different rows is the newest.
 //!
-//! Event times order the rows of a key, and in a file or a frame, their positions break ties. Aggregates count every row.
+//! Event times order the rows of a key, and in a file or a frame, their positions break ties. Aggregates count every
+//! row.
 
 use std::io;
 
