@@ -1,6 +1,7 @@
 # Copy to .github/workflows/ in a repository whose `definitions` directory was created by `stoa export definitions`.
 # Put the node addresses in the variable STOA_SEEDS, and certificates in the secrets STOA_CA, STOA_CERT and STOA_KEY.
-# `runs-on` must select a runner that can reach the cluster and has the `stoa` binary.
+# `runs-on` must select a runner that can reach the cluster and has the `stoa` binary. Pull requests run with its
+# certificates, so keep the repository private.
 name: definitions
 
 on:
@@ -43,11 +44,13 @@ jobs:
           CA: ${{ secrets.STOA_CA }}
           CERT: ${{ secrets.STOA_CERT }}
           KEY: ${{ secrets.STOA_KEY }}
+      - name: Find Python definitions
+        run: find definitions -name '[._]*' -prune -o -name '*.py' -print > "$RUNNER_TEMP/scripts"
       - name: Plan
-        run: stoa plan definitions --delete | tee -a "$GITHUB_STEP_SUMMARY"
+        run: xargs -d '\n' -a "$RUNNER_TEMP/scripts" stoa plan definitions --delete | tee -a "$GITHUB_STEP_SUMMARY"
       - name: Apply
         if: github.event_name != 'pull_request' && github.ref == 'refs/heads/main'
-        run: stoa apply definitions --delete ${ACCEPT:+--accept "$ACCEPT"}
+        run: xargs -d '\n' -a "$RUNNER_TEMP/scripts" stoa apply definitions --delete ${ACCEPT:+--accept "$ACCEPT"}
         env:
           ACCEPT: ${{ inputs.accept }}
       - name: Remove certificates

@@ -321,7 +321,7 @@ def test_retention_removes_every_old_row_and_reads_only_the_files_that_span_the_
 def test_the_archiver_applies_the_retention_of_the_setting(here, request):
     client = start(here / "cluster")
     request.addfinalizer(client.stop)
-    _, log = item_view(client, "p", logging=Logging(retention="30d"))
+    view, log = item_view(client, "p", logging=Logging(retention="30d"))
     logged(client, log, ago(days=31), old={})
     logged(client, log, ago(days=29), new={})
     archive(client, here / "history")
@@ -329,3 +329,8 @@ def test_the_archiver_applies_the_retention_of_the_setting(here, request):
     assert readable(client, log, wait=False) == ["new"]
     with pytest.raises(stoa.InvalidInput, match="retention has removed"):
         readable(client, log, start=ago(days=40), wait=False)
+    with pytest.raises(stoa.Unaccepted, match="rank_log@1: the shorter retention"):
+        item_view(client, "p", logging=Logging(retention="30m"))
+    assert [one.kind for one in client.plan(replace(view, logging=Logging(retention="30m"))).consequences] == [
+        "expire-rows"
+    ]

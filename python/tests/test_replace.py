@@ -65,9 +65,9 @@ def test_the_group_becomes_exactly_the_input(define):
     group.write(frame({1: 1, 2: 2, 3: 3, 4: 4}) | {"y": [9] * 4})
     group.delete([4])
     rows, counts = {"id": [1, 4, 4], "ts": [EARLIER] * 3, "x": [10, 0, 40]}, {"rows_before": 3, "rows_after": 2}
-    assert group.write(rows, replace=True, dry_run=True).replaced == counts
+    assert group.write(rows, replace=True, accept="clear-features", dry_run=True).replaced == counts
     assert read(view, 1, 2, 4) == [1, 2, None]
-    assert group.write(rows, replace=True).replaced == counts
+    assert group.write(rows, replace=True, accept="clear-features").replaced == counts
     assert (read(view, 1, 2, 4), read(view, 1, feature="y")) == ([10, None, 40], [None])
     files = csv({5: 5, 6: 0}, "a.csv"), csv({6: 6, 7: 7}, "b.csv"), "--replace"
     assert "would replace 2 live rows with 3" in command(group, "load", *files, "--dry-run").output

@@ -63,7 +63,7 @@ def test_a_lost_column_is_reported_until_it_returns(client, define, mode, more):
     put("overwrite", id=[1, 2], x=[4, 5])
     for dry_run in (True, False, False):
         with pytest.warns(UserWarning, match="no longer has a column for y"):
-            group.write("t", dry_run=dry_run, **{mode: True})
+            group.write("t", dry_run=dry_run, accept="clear-features", **{mode: True})
         assert ["a column for y" in one for one in table_problems(client, group)] == [True] * (not dry_run)
     assert trained(view, 1, 3, feature="y") == [10 if mode == "changes" else None, None]
     put("overwrite", id=[1, 2], x=[4, 5], y=[40, 50])
@@ -91,7 +91,7 @@ def test_a_column_can_move_to_another_writer(client, define, successor):
         group.write("t")
     assert table_problems(client, group) == []
     table.delete("id < 3")
-    group.write("t", changes=True)
+    group.write("t", changes=True, max_shrink=1)
     assert (stored(group), stored(group, "y")) == ({1: None, 2: None, 3: 3}, {1: 11, 2: 21, 3: 30})
 
 
@@ -106,7 +106,7 @@ def test_a_replacement_reports_that_it_clears_a_column_that_moved_to_another_wri
     group.write("t", changes=True)
     assert (stored(group, "y"), table_problems(client, group)) == ({1: 11}, [])
     with pytest.warns(UserWarning, match="no longer has a column for y"):
-        group.write("t", replace=True)
+        group.write("t", replace=True, accept="clear-features")
     assert (stored(group, "y"), len(table_problems(client, group))) == ({1: None}, 1)
 
 
@@ -208,7 +208,7 @@ def test_deleting_a_row_with_an_invalid_time_removes_the_earlier_values(define):
         group.write("t", changes=True, on_bad="skip")
     assert stored(group) == {1: 4, 2: 2, 3: 3}
     table.delete("id > 1")
-    assert group.write("t", changes=True).rows_removed == 2
+    assert group.write("t", changes=True, max_shrink=1).rows_removed == 2
     assert stored(group) == {1: 4}
 
 

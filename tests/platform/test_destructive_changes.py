@@ -1,13 +1,18 @@
 """Changes are refused until their losses are accepted, and a shortened TTL can be undone."""
 
 import json
+import re
+import subprocess
 import urllib.request
+from pathlib import Path
 
 import pytest
 
 import stoa
-from documents import CUSTOMER, N, group, project, table, view
+from documents import CUSTOMER, N, ago, group, project, table, view
 from recovery_cluster import Cluster
+from stoa._consequences import KINDS
+from stoa._program import PROGRAM
 from testbed import Testbed
 
 DAY = 86400
@@ -53,9 +58,48 @@ def test_a_change_that_deletes_rows_counts_them_and_must_be_accepted(cluster: Cl
     cluster.apply(harmless)
     cluster.write("shop/scores", ROWS)
     harmless["features"][1]["dropped"] = True
-    assert cluster.try_apply(harmless | {"ttl": "1d"}).code == 0
+    assert cluster.try_apply(harmless).code == 0
+    assert "expires 100 rows early" in cluster.try_apply(harmless | {"ttl": "1d"}).output
     harmless["features"] = [N | {"dropped": True}, harmless["features"][1], {"name": "m", "type": "Int64"}]
-    assert "clears n in 100 rows" in cluster.try_apply(harmless | {"ttl": "1d"}).output
+    assert "clears n in 100 rows" in cluster.try_apply(harmless).output
+
+
+def test_a_feature_whose_values_cannot_be_counted_is_cleared_only_once_that_is_accepted(cluster: Cluster) -> None:
+    salary = {"name": "salary", "type": "Int64", "personal": True}
+    offline = group("shop/labels", [N, salary], history=True, online=False)
+    closed = project("shop", access={"owners": ["admin"], "personal": ["admin"]})
+    cluster.apply(closed, CUSTOMER, group("shop/people", [N, salary]), offline)
+    offline["features"] = [N | {"dropped": True}, salary]
+    assert "clears n in an unknown number of rows" in cluster.try_apply(offline).output
+
+    people = cluster.client(api_key=cluster.key("nightly", "shop", "writer")).group("shop/people@1")
+    with pytest.raises(stoa.Unaccepted, match="salary, which clears them in an unknown number of rows"):
+        people.write({"customer_id": [1], "at": [ago()], "n": [1]}, replace=True)
+
+
+def test_the_program_the_package_and_the_manual_have_the_same_kinds() -> None:
+    refused = subprocess.run([PROGRAM, "apply", "-", "--accept", "all"], capture_output=True, text=True, check=False)
+    assert f"one of {','.join(KINDS)}" in refused.stderr
+    manual = (Path(__file__).parents[2] / "docs/guides/consequences.md").read_text()
+    assert tuple(re.findall(r"^\| `([a-z-]+)` \|", manual, re.MULTILINE)) == KINDS
+
+
+@pytest.mark.full
+def test_a_rollback_undoes_much_later_writes_only_once_that_is_accepted(testbed: Testbed) -> None:
+    cluster = testbed.cluster(clocks=True)
+    cluster.apply(project("shop"), CUSTOMER, *table("shop/scores"))
+    cluster.write("shop/scores", {1: 1}, 60)
+    night = cluster.dir / "night.csv"
+    night.write_text(f"customer_id,at,n\n1,{ago(30)},2\n")
+    cluster.must("load", "shop/scores@1", night, "--replace")
+    assert cluster.run("rollback", "shop/scores@1", "--dry-run").code == 0
+    cluster.shift(3700)
+    cluster.until_ok("clock", "accept", "--force")
+    cluster.write("shop/scores", {2: 2})
+    assert "--accept undo-writes" in cluster.run("rollback", "shop/scores@1", "--yes").output
+    cluster.reads("shop/scores", {1: 2, 2: 2})
+    cluster.must("rollback", "shop/scores@1", "--yes", "--accept", "undo-writes")
+    cluster.reads("shop/scores", {1: 1, 2: "not_found"})
 
 
 @pytest.mark.full

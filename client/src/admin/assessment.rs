@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use stoa_env::Transport;
-use stoa_protocol::about::DefinitionId;
 use stoa_protocol::added_operations::{AnyKind, ReviewChange};
 use stoa_protocol::consequence::{Accepted, Consequence};
 use stoa_protocol::hazard::{ACCEPTANCE, Acceptance, HAZARDS, Hazard};
@@ -22,7 +21,7 @@ use crate::error::AdminError;
 pub struct Assessment {
     /// Its effects on access.
     pub review: Review,
-    /// Why the cluster has not reviewed it. Only the consequences of its deletions are then known.
+    /// Why the cluster has not reviewed it. Its consequences can then be incomplete.
     pub failure: Option<AdminError>,
     measurements: Measurements,
     accepted: Accepted,
@@ -79,21 +78,19 @@ impl<T: Transport> Client<T> {
     }
 
     /// What a change would do. It needs the same permissions as the change. `deadline` applies to each request.
-    pub async fn assess(&self, request: &ReviewRequest, deadline: Duration) -> Assessment {
-        let deleted = if let ReviewRequest::Change(change) = request { &change.request.base.gone[..] } else { &[] };
-        self.assess_deleting(request, deleted, Accepted::default(), deadline).await
+    /// `known` has the hazards to measure if the cluster does not list them.
+    pub async fn assess(&self, request: &ReviewRequest, known: Vec<Hazard>, deadline: Duration) -> Assessment {
+        self.assess_except(request, known, Accepted::default(), deadline).await
     }
 
-    /// `deleted` has what the request deletes. Hazards of the kinds in `skipped` are left out.
-    pub(super) async fn assess_deleting(
+    async fn assess_except(
         &self,
         request: &ReviewRequest,
-        deleted: &[DefinitionId],
+        mut hazards: Vec<Hazard>,
         skipped: Accepted,
         deadline: Duration,
     ) -> Assessment {
         let mut assessment = Assessment { accepted: self.inner.shared.accepted, ..Assessment::default() };
-        let mut hazards = Vec::from_iter(deleted.iter().flat_map(Hazard::of_deletion));
         let reviewed = Box::pin(self.ask_added::<ReviewChange>("the change", request, deadline)).await;
         match reviewed.and_then(|answer| Ok((answer.fields.value(HAZARDS)?, answer.message))) {
             Ok((found, review)) => {
@@ -123,7 +120,7 @@ impl<T: Transport> Client<T> {
             Err(AdminError::Rejected { error, .. }) if error.to_body().code == ErrorCode::Unaccepted => {}
             outcome => return outcome,
         }
-        let assessment = Box::pin(self.assess_deleting(&to_review(), &[], acceptance.kinds, deadline)).await;
+        let assessment = Box::pin(self.assess_except(&to_review(), Vec::new(), acceptance.kinds, deadline)).await;
         assessment.check()?;
         assessment.failure.map_or(Ok(()), Err)?;
         acceptance.harmless.extend(assessment.measurements.all.into_iter().map(|(hazard, _)| hazard));

@@ -6,8 +6,8 @@ use stoa_env::Transport;
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::{Definition, FeatureGroup, parse_full_name};
 use stoa_protocol::change::{ChangeRequest, Precondition};
-use stoa_protocol::consequence::Accepted;
 use stoa_protocol::drops::{DropAnswer, DropRequest, GrantDrop};
+use stoa_protocol::hazard::Hazard;
 use stoa_protocol::message::{GroupRequest, Kind, ViewAnswer, ViewRequest};
 use stoa_protocol::review::{ReviewRequest, ReviewedChange};
 use stoa_protocol::tagged::Tagged;
@@ -79,8 +79,8 @@ impl<T: Transport> Client<T> {
             Droppable::Source(name) => Some(Subject::Source(name.clone())),
             Droppable::Grant { .. } => None,
         };
-        let deleted = subject.map(DefinitionId::Of);
-        Ok(self.assess_deleting(&request, deleted.as_slice(), Accepted::default(), deadline).await)
+        let known = subject.map_or_else(Vec::new, |subject| Hazard::of_deletion(&DefinitionId::Of(subject)));
+        Ok(self.assess(&request, known, deadline).await)
     }
 
     /// Looks up the object, so that the request cannot drop a newer one with the same name.

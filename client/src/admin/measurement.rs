@@ -81,7 +81,14 @@ impl<T: Transport> Client<T> {
         let client = self.for_project(&name.project).await?;
         let group = client.group(&name.to_string()).await?;
         Ok(match hazard {
-            Hazard::OldRows((_, ttl_us)) => counted(group.count_rows(Some(*ttl_us)).await?),
+            Hazard::OldRows((_, ttl_us)) => match group.count_rows(Some(*ttl_us)).await? {
+                0 => match group.count_rows(Some(i64::MIN)).await? {
+                    0 => counted(0),
+                    rows => (Some(rows), format!("{} early, unless written again", describe(hazard, Some(rows)))),
+                },
+                rows => counted(rows),
+            },
+            Hazard::Values(_) if client.is_offline(&name.to_string()).await? => (None, describe(hazard, None)),
             Hazard::Values((_, feature)) => {
                 counted(group.count_rows_with_values(group.definition().feature(feature).as_slice()).await?)
             }

@@ -72,7 +72,7 @@ impl<T: Transport> Group<T> {
     /// Counts the served rows that have a value for one of the features at these positions.
     ///
     /// # Errors
-    /// As for [`Self::count_rows`].
+    /// As for [`Self::count_rows`], or if the caller may not read them.
     pub async fn count_rows_with_values(&self, features: &[u16]) -> Result<u64, WriteError> {
         // Every row is older than the lowest TTL.
         self.count(Some(i64::MIN), features).await

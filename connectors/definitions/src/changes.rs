@@ -12,7 +12,9 @@ use stoa_protocol::change::{ChangeRequest, Precondition};
 use stoa_protocol::consequence::Consequence;
 use stoa_protocol::extension::options::{AllowOverlap, Documentation, StreamName};
 use stoa_protocol::extension::{Extended, Extension, Extensions, replacements};
+use stoa_protocol::hazard::Hazard;
 use stoa_protocol::history::{HistoryDefinition, HistorySetting};
+use stoa_protocol::logging::log_name;
 use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::memory_quota::MemoryQuota;
 use stoa_protocol::source::SourceDefinition;
@@ -196,10 +198,32 @@ impl Changes {
 
     /// Assigns each consequence to the definition that causes it.
     pub(crate) fn set_consequences<'a>(&mut self, consequences: impl Iterator<Item = &'a Consequence>) {
-        let mut pairs = BTreeMap::from_iter(self.pairs.iter_mut().map(|(id, pair)| (id.to_string(), pair)));
+        let logs = self.pairs.keys().filter_map(|id| match id {
+            DefinitionId::Of(Subject::View(view)) => Some((Subject::Group(log_name(view)).to_string(), id.clone())),
+            _ => None,
+        });
+        let causes = BTreeMap::from_iter(logs.chain(self.pairs.keys().map(|id| (id.to_string(), id.clone()))));
         for consequence in consequences {
-            pairs.entry(consequence.subject.clone()).and_modify(|pair| pair.consequences.push(consequence.clone()));
+            if let Some(pair) = causes.get(&consequence.subject).and_then(|id| self.pairs.get_mut(id)) {
+                pair.consequences.push(consequence.clone());
+            }
         }
+    }
+
+    /// The hazards that show in the definitions themselves. The cluster can find more.
+    pub(crate) fn hazards(&self) -> Vec<Hazard> {
+        let mut hazards = Vec::new();
+        for (id, pair @ Pair { before, after, .. }) in &self.pairs {
+            if pair.is_deleted() {
+                hazards.extend(Hazard::of_deletion(id));
+            }
+            let [old, new] =
+                [before, after].map(|of| [of.definition.clone(), of.history.clone().map(Definition::History)]);
+            for (old, new) in old.into_iter().zip(new).filter_map(|(old, new)| old.zip(new)) {
+                hazards.extend(Hazard::of_change((&old, &before.extensions), (&new, &after.extensions)));
+            }
+        }
+        hazards
     }
 
     /// The views that are created or changed.

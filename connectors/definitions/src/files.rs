@@ -148,7 +148,7 @@ fn is_python(path: &Path) -> bool {
     path.extension().is_some_and(|end| end == "py")
 }
 
-/// The YAML and Python files under a directory. A Python module whose name starts with an underscore is not among them.
+/// The YAML and Python files under a directory. Python modules and packages whose names start with `_` are left out.
 fn definition_files(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let reading = || format!("reading {}", directory.display());
     let entries: Result<Vec<_>, _> = std::fs::read_dir(directory).with_context(reading)?.collect();
@@ -160,8 +160,9 @@ fn definition_files(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
         let is_yaml = path.extension().is_some_and(|end| end == "yaml" || end == "yml");
         if starts_with('.') {
             continue;
-        } else if path.is_dir() {
-            files.extend(definition_files(&path)?);
+        }
+        if path.is_dir() {
+            files.extend(definition_files(&path)?.into_iter().filter(|file| !(starts_with('_') && is_python(file))));
         } else if is_yaml || (is_python(&path) && !starts_with('_')) {
             files.push(path);
         }

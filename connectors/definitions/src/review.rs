@@ -31,7 +31,7 @@ pub async fn review_changes(client: &Client<impl Transport>, changes: &mut Chang
         request = ChangeRequest { definitions: Vec::new(), gone: Vec::new(), seen: Vec::new() }.into();
     }
     let request = ReviewRequest::Change(ReviewedChange::new(subjects, request));
-    let mut assessment = Box::pin(client.assess(&request, deadline)).await;
+    let mut assessment = Box::pin(client.assess(&request, changes.hazards(), deadline)).await;
     let is_warning = |error: &mut AdminError| changes.is_empty() || !matches!(error, AdminError::Rejected { .. });
     if let Some(error) = assessment.failure.take_if(is_warning) {
         assessment.review.warnings.push(format!("the effects of the change could not be checked: {error}"));

@@ -63,13 +63,14 @@ impl Tolerance {
         if positions.is_empty() || input.rows == 0 || self.accepted.contains(ConsequenceKind::ClearFeatures) {
             return Ok(());
         }
-        let rows = group.count_rows_with_values(&positions).await.map_err(LoadFailure::Group)?;
-        if rows == 0 {
-            return Ok(());
-        }
-        let message =
-            format!("the input has no values for {}, which clears them in {rows} live rows", names.join(", "));
-        let cleared = consequence(ConsequenceKind::ClearFeatures, definition, rows, message);
+        let counted = group.count_rows_with_values(&positions).await;
+        let rows = match &counted {
+            Ok(0) => return Ok(()),
+            Ok(rows) => format!("{rows} live rows"),
+            Err(error) => format!("an unknown number of rows ({error})"),
+        };
+        let message = format!("the input has no values for {}, which clears them in {rows}", names.join(", "));
+        let cleared = consequence(ConsequenceKind::ClearFeatures, definition, counted.ok(), message);
         Ok(self.accepted.check([cleared].iter().chain(&self.replacement_shrink(definition, expected)))?)
     }
 
@@ -85,13 +86,13 @@ impl Tolerance {
             consequence(
                 ConsequenceKind::DeleteRows,
                 group,
-                lost,
+                Some(lost),
                 format!("{effect} (--max-shrink {enough} allows that)"),
             )
         })
     }
 }
 
-fn consequence(kind: ConsequenceKind, group: &FeatureGroup, count: u64, message: String) -> Consequence {
-    Consequence { kind, subject: format!("group {}", group.full_name()), count: Some(count), message }
+fn consequence(kind: ConsequenceKind, group: &FeatureGroup, count: Option<u64>, message: String) -> Consequence {
+    Consequence { kind, subject: format!("group {}", group.full_name()), count, message }
 }

@@ -44,7 +44,9 @@ def apply(link: Link, definitions: _Nested, *, delete: bool, accept: Accept) -> 
 def drop(
     link: Link, kind: str, name: str, to: str | None, *, if_unused: bool, dry_run: bool, accept: Accept
 ) -> tuple[Consequence, ...]:
-    if kind == "training-set" and not dry_run:
+    if kind == "training-set":
+        if dry_run:
+            raise InvalidInput("dry_run= does not apply to a training set")
         link.for_project(name).drop_training_set(name)
         return ()
     request = {"kind": kind, "name": name, "to": to, "if_unused": if_unused, "dry_run": dry_run}

@@ -55,7 +55,7 @@ async fn get(cluster: &LocalCluster, view: &str, id: i64) -> anyhow::Result<Stri
 async fn apply(cluster: &LocalCluster, edit: impl Fn(String) -> String) -> anyhow::Result<()> {
     let catalog = edit(std::fs::read_to_string(repository("tests/catalog/backup.yaml"))?);
     std::fs::write(cluster.dir().join("catalog.yaml"), catalog)?;
-    stoa(cluster, "apply catalog.yaml").await.map(drop)
+    stoa(cluster, "apply catalog.yaml --accept clear-features").await.map(drop)
 }
 
 /// Widens one feature, drops one and adds one.

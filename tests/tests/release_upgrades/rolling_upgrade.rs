@@ -118,8 +118,8 @@ async fn change_rows(cluster: &LocalCluster, round: i64) -> anyhow::Result<()> {
         cluster.dir().join("orders.csv"),
         format!("buyer_id,at,order_id,amount\n{}", String::from_iter(orders)),
     )?;
-    let cities = String::from_iter((0..30).map(|buyer| format!("{buyer},{},city {round}\n", now_s - 50)));
-    std::fs::write(cluster.dir().join("cities.csv"), format!("buyer_id,at,city\n{cities}"))?;
+    let cities = String::from_iter((0..30).map(|buyer| format!("{buyer},{},city {round},,\n", now_s - 50)));
+    std::fs::write(cluster.dir().join("cities.csv"), format!("buyer_id,at,city,order_id,amount\n{cities}"))?;
     let erased = format!("buyer_id={round}");
     let commands: [&[&str]; 6] = [
         &["load", "shop/orders@1", "orders.csv"],

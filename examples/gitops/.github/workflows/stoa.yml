@@ -8,6 +8,12 @@ on:
     branches: [main]
   schedule:
     - cron: "17 * * * *"
+  # A merge that deletes data or breaks readers fails. Start the workflow by hand with the kinds that its plan names.
+  workflow_dispatch:
+    inputs:
+      accept:
+        description: Consequences to accept, such as delete-rows,break-readers
+        required: true
 
 permissions:
   contents: read
@@ -41,6 +47,11 @@ jobs:
       - name: Apply
         if: github.event_name == 'push'
         run: ./reconcile apply "$PART"
+      - name: Apply with consequences
+        if: github.event_name == 'workflow_dispatch' && github.ref == 'refs/heads/main' && matrix.part == 'definitions'
+        run: ./reconcile apply definitions --accept "$ACCEPT"
+        env:
+          ACCEPT: ${{ inputs.accept }}
       - name: Check for drift
         if: github.event_name == 'schedule'
         run: ./reconcile check "$PART"

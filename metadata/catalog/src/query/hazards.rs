@@ -2,14 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use stoa_protocol::OnExpired;
 use stoa_protocol::about::{DefinitionId, Subject};
-use stoa_protocol::catalog::{Definition, GroupDefinition};
-use stoa_protocol::extension::options::{OfflineOnly, StreamName};
+use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::{ExtensionMap, Extensions};
 use stoa_protocol::hazard::Hazard;
 use stoa_protocol::history::HistoryDefinition;
-use stoa_protocol::source::SourceDefinition;
+use stoa_protocol::logging::{Logging, log_name};
 
 use crate::state::{Catalog, name_of, subject_of_view};
 
@@ -24,13 +22,15 @@ impl Catalog {
         let distinct = BTreeSet::from_iter(deleted);
         let existing = distinct.iter().filter(|id| self.definition(id).is_some());
         let mut hazards = BTreeSet::from_iter(existing.flat_map(|id| Hazard::of_deletion(id)));
+        let none = Extensions::default();
         for definition in definitions {
-            let options = definition.subject().and_then(|subject| extensions.get(&subject));
-            match definition {
-                Definition::Group(group) => hazards.extend(self.group_hazards(group, options)),
-                Definition::Source(source) => hazards.extend(self.source_hazard(source, options)),
-                Definition::History(history) => hazards.extend(self.history_hazard(history)),
-                _ => {}
+            let subject = definition.subject();
+            let had = subject.as_ref().and_then(|subject| self.extensions(subject)).unwrap_or(&none);
+            let has = subject.as_ref().and_then(|subject| extensions.get(subject)).unwrap_or(had);
+            for new in log_history(definition, has).iter().chain([definition]) {
+                hazards.extend(
+                    self.definition(&new.id()).iter().flat_map(|old| Hazard::of_change((old, had), (new, has))),
+                );
             }
         }
         let changed = BTreeSet::from_iter(definitions.iter().map(Definition::id).chain(deleted.iter().cloned()));
@@ -43,51 +43,21 @@ impl Catalog {
         }
         hazards
     }
+}
 
-    /// Without `options`, the feature group keeps its own.
-    fn group_hazards(&self, new: &GroupDefinition, options: Option<&Extensions>) -> Vec<Hazard> {
-        let Some(known) = self.group_named(&new.project, &new.name, new.version) else { return Vec::new() };
-        let (old, name) = (&known.definition, name_of(&known.group));
-        let mut hazards = Vec::new();
-        let was_offline = self.extensions(&Subject::Group(name.clone())).is_some_and(Extensions::has::<OfflineOnly>);
-        if !was_offline && options.is_some_and(Extensions::has::<OfflineOnly>) {
-            hazards.extend([Hazard::OnlineRows(name.clone()), Hazard::ViewReaders(name.clone())]);
-        }
-        if let Some(ttl) = new.ttl
-            && old.ttl.is_none_or(|old| {
-                ttl.after_us < old.after_us
-                    || (old.on_expired == OnExpired::ServeLast && ttl.on_expired != old.on_expired)
-            })
-        {
-            hazards.push(Hazard::OldRows((name.clone(), ttl.after_us)));
-        }
-        let dropped = old.features.iter().zip(&new.features).filter(|(old, new)| new.dropped && !old.dropped);
-        hazards.extend(dropped.map(|(old, _)| Hazard::Values((name.clone(), old.name.clone()))));
-        hazards
-    }
-
-    fn source_hazard(&self, new: &SourceDefinition, options: Option<&Extensions>) -> Option<Hazard> {
-        let old = &self.source(&new.full_name())?.definition;
-        let old_options = self.source_options(old).cloned().unwrap_or_default();
-        let changes_stream = options
-            .filter(|options| options.has::<StreamName>())
-            .is_some_and(|options| StreamName::of(options) != StreamName::of(&old_options));
-        (changes_stream || old.topic != new.topic || old.group != new.group)
-            .then(|| Hazard::Checkpoints(new.full_name()))
-    }
-
-    fn history_hazard(&self, new: &HistoryDefinition) -> Option<Hazard> {
-        let old = self.history_named(&new.group)?.definition.setting;
-        let is_shorter = new.setting.retention_us()? < old.retention_us().unwrap_or(i64::MAX);
-        is_shorter.then(|| Hazard::OldHistory(new.group.clone()))
-    }
+/// The history setting that a view's `logging` gives to its log.
+fn log_history(view: &Definition, options: &Extensions) -> Option<Definition> {
+    let DefinitionId::Of(Subject::View(name)) = view.id() else { return None };
+    let setting = options.value::<Logging>().ok()??.history();
+    Some(Definition::History(HistoryDefinition { group: log_name(&name), setting }))
 }
 
 #[cfg(test)]
 mod tests {
-    use stoa_protocol::Ttl;
     use stoa_protocol::about::FullName;
+    use stoa_protocol::catalog::GroupDefinition;
     use stoa_protocol::history::HistorySetting;
+    use stoa_protocol::{OnExpired, Ttl};
 
     use super::*;
     use crate::test_support::{define, group, state};

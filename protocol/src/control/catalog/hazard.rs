@@ -4,7 +4,11 @@
 //! 2. The client measures each hazard, in every cluster that serves its subject. That gives a consequence.
 //! 3. The leader refuses the change unless each hazard was found harmless, or its kind is accepted.
 
+use crate::OnExpired;
+use crate::catalog::{Definition, GroupDefinition};
 use crate::control::consequence::{Accepted, ConsequenceKind};
+use crate::extension::Extensions;
+use crate::extension::options::{OfflineOnly, StreamName};
 use crate::model::about::{DefinitionId, FullName, Subject};
 use crate::wire::tagged::Tag;
 
@@ -54,6 +58,45 @@ impl Hazard {
         }
     }
 
+    /// The hazards of replacing a definition and its options.
+    pub fn of_change(old: (&Definition, &Extensions), new: (&Definition, &Extensions)) -> Vec<Self> {
+        let ((old, had), (new, has)) = (old, new);
+        match (old, new) {
+            (Definition::Group(old), Definition::Group(new)) => {
+                Self::of_group(old, new, has.has::<OfflineOnly>() && !had.has::<OfflineOnly>())
+            }
+            (Definition::Source(old), Definition::Source(new)) => {
+                let changes_stream = has.has::<StreamName>() && StreamName::of(has) != StreamName::of(had);
+                let restarts = changes_stream || old.topic != new.topic || old.group != new.group;
+                Vec::from_iter(restarts.then(|| Self::Checkpoints(new.full_name())))
+            }
+            (Definition::History(old), Definition::History(new)) => {
+                let [old_us, new_us] = [old, new].map(|of| of.setting.retention_us().unwrap_or(i64::MAX));
+                Vec::from_iter((new_us < old_us).then(|| Self::OldHistory(new.group.clone())))
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn of_group(old: &GroupDefinition, new: &GroupDefinition, goes_offline: bool) -> Vec<Self> {
+        let name = FullName { project: new.project.clone(), name: new.name.clone(), version: new.version };
+        let mut hazards = Vec::new();
+        if goes_offline {
+            hazards.extend([Self::OnlineRows(name.clone()), Self::ViewReaders(name.clone())]);
+        }
+        if let Some(ttl) = new.ttl
+            && old.ttl.is_none_or(|old| {
+                ttl.after_us < old.after_us
+                    || (old.on_expired == OnExpired::ServeLast && ttl.on_expired != old.on_expired)
+            })
+        {
+            hazards.push(Self::OldRows((name.clone(), ttl.after_us)));
+        }
+        let dropped = old.features.iter().zip(&new.features).filter(|(old, new)| new.dropped && !old.dropped);
+        hazards.extend(dropped.map(|(old, _)| Self::Values((name.clone(), old.name.clone()))));
+        hazards
+    }
+
     /// The kind of its consequence.
     pub fn kind(&self) -> ConsequenceKind {
         match self {
@@ -66,7 +109,7 @@ impl Hazard {
         }
     }
 
-    /// The definition whose change causes it.
+    /// What it happens to.
     pub fn subject(&self) -> Subject {
         match self {
             Self::Rows(group)

@@ -10,6 +10,7 @@ use stoa_backup::{
     Action, Error, GroupOutcome, InPlace, OnExisting, PlannedTakeover, Replay, RestoreOptions, RestoreReport,
     Selection, SourceOutcome, restore,
 };
+use stoa_definitions::ConsequenceJson;
 use stoa_erasure::count;
 use stoa_protocol::about::FullName;
 use stoa_protocol::text::timestamp;
@@ -190,6 +191,7 @@ impl RestoreCommand {
                 "histories_confirmed": report.is_confirmed,
                 "access_changes": report.access.changes,
                 "access_changes_skipped": report.access.skipped,
+                "consequences": ConsequenceJson::all(&confirm::consequences(&report)),
                 "warnings": report.warnings,
                 "rows": report.rows,
                 "tombstones": report.tombstones,
@@ -222,6 +224,12 @@ impl RestoreCommand {
         print_line(&format!("{done} {rows} rows from backup {} of {}.", manifest.number, time(manifest.started_us)))?;
         for line in report.groups.iter().filter_map(describe_group) {
             print_line(&line)?;
+        }
+        if self.dry_run
+            && options.in_place != InPlace::Always
+            && let Err(refusal) = self.accept.accepted().check(&confirm::consequences(&report))
+        {
+            print_line(&format!("This restore needs --accept {}.", refusal.accept))?;
         }
         for source in &report.sources {
             print_line(&describe_source(source))?;

@@ -195,10 +195,11 @@ impl RollbackCommand {
         let later = target::later_writes(generations, current.written_us).filter(|_| self.to.is_none());
         let Err(refusal) = self.accept.accepted().check(&later) else { return Ok(()) };
         let sources = client.sources(None, REQUEST_LIMIT).await?.sources;
-        if !sources.iter().any(|source| source.group == generations.current.id) {
-            accept::ask(refusal)?;
+        match sources.iter().any(|source| source.group == generations.current.id) {
+            true => Ok(()),
+            false if self.yes || self.dry_run => Err(refusal.into()),
+            false => accept::ask(refusal).map(drop),
         }
-        Ok(())
     }
 
     async fn apply(&self, client: &Client, hidden: &FencedGeneration) -> anyhow::Result<()> {

@@ -5,7 +5,7 @@ use stoa_protocol::versions::{DROP_VERSION, ROLES_VERSION, WIDE_VERSION};
 use stoa_protocol::{ErrorCode, Position, Value};
 
 use super::cluster::{Cluster, MemoryTransport, until};
-use super::schemas::{LIMIT, TestClient, apply, client, write};
+use super::schemas::{LIMIT, TestClient, apply, client, remove, write};
 
 const USERS: &str = "
 
@@ -102,25 +102,13 @@ async fn a_group_in_use_is_not_dropped_and_a_recreated_one_has_no_old_rows() {
     apply(&client, ORDER).await;
     rate(&client, 1, 4.5).await;
     let group = Droppable::Group("shop/stats@1".into());
-    let AdminError::Rejected { error, .. } =
-        client.accepting(stoa_client::Accepted::ALL).drop(&group, LIMIT).await.unwrap_err()
-    else {
-        panic!()
-    };
+    let AdminError::Rejected { error, .. } = remove(&client, &group).await.unwrap_err() else { panic!() };
     let refusal = error.refusal().unwrap();
     assert_eq!(refusal.code, ErrorCode::Conflict);
     assert!(refusal.message.contains("group shop/stats@1 is read by views (shop/order@1)"), "{refusal}");
     let view = Droppable::View("shop/order@1".into());
-    assert_eq!(client.accepting(stoa_client::Accepted::ALL).drop(&view, LIMIT).await.unwrap().dropped, 1);
-    assert!(
-        client
-            .accepting(stoa_client::Accepted::ALL)
-            .drop(&view, LIMIT)
-            .await
-            .unwrap_err()
-            .to_string()
-            .contains("there is no feature view shop/order@1")
-    );
+    assert_eq!(remove(&client, &view).await.unwrap().dropped, 1);
+    assert!(remove(&client, &view).await.unwrap_err().to_string().contains("there is no feature view shop/order@1"));
     let rows = |node| {
         cluster
             .node(node)
@@ -133,7 +121,7 @@ async fn a_group_in_use_is_not_dropped_and_a_recreated_one_has_no_old_rows() {
             .sum::<u64>()
     };
     until("all replicas have the row", || (1..=3).all(|node| rows(node) == 1)).await;
-    assert_eq!(client.accepting(stoa_client::Accepted::ALL).drop(&group, LIMIT).await.unwrap().dropped, 1);
+    assert_eq!(remove(&client, &group).await.unwrap().dropped, 1);
     assert!(client.group("shop/stats@1").await.is_err());
     until("the rows of the dropped group are gone", || (1..=3).all(|node| rows(node) == 0)).await;
 

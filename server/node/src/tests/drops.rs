@@ -9,7 +9,7 @@ use stoa_protocol::message::{Caller, Kind};
 use stoa_protocol::{ErrorCode, Value};
 
 use super::cluster::{Cluster, MemoryTransport, addr, until};
-use super::schemas::{CATALOG, LIMIT, TestClient, apply, client, write};
+use super::schemas::{CATALOG, LIMIT, TestClient, apply, client, remove, write};
 
 const GROUP: &str = "shop/row@1";
 const VIEW: &str = "shop/row@1";
@@ -22,7 +22,7 @@ async fn define(client: &TestClient, number: i64) {
 
 async fn drop_both(client: &TestClient) {
     for what in [Droppable::View(VIEW.into()), Droppable::Group(GROUP.into())] {
-        client.accepting(stoa_client::Accepted::ALL).drop(&what, LIMIT).await.unwrap();
+        remove(client, &what).await.unwrap();
     }
 }
 

@@ -21,7 +21,7 @@ use stoa_protocol::{ErrorBody, ErrorCode, MapVersion, Wire};
 use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::cluster::{CLUSTER, Cluster, until};
-use super::schemas::{CATALOG, LIMIT, TestClient, apply, client};
+use super::schemas::{CATALOG, LIMIT, TestClient, apply, client, remove};
 use super::sources::untagged;
 use super::versions::formed_at;
 
@@ -63,7 +63,7 @@ async fn extensions_reach_every_node_and_the_snapshot_and_are_dropped_with_their
     let restored = ClusterMetadata::from_bytes(&node.state().to_bytes()).unwrap();
     assert!(request.extensions.iter().all(|(subject, of)| restored.catalog.extensions(subject) == Some(of)));
 
-    client.accepting(stoa_client::Accepted::ALL).drop(&Droppable::View("shop/row@1".into()), LIMIT).await.unwrap();
+    remove(&client, &Droppable::View("shop/row@1".into())).await.unwrap();
     let gone = request.base.definitions.iter().map(|definition| definition.id()).collect();
     client.change(&ChangeRequest { definitions: Vec::new(), gone, seen: Vec::new() }, LIMIT).await.unwrap();
     apply(&client, &documents("")).await;

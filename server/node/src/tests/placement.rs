@@ -7,7 +7,7 @@ use stoa_protocol::{NodeId, Value};
 
 use super::cluster::{Cluster, lags, until};
 use super::fixture::shop;
-use super::schemas::{LIMIT, apply, client, write};
+use super::schemas::{LIMIT, apply, client, remove, write};
 use crate::metadata::bootstrap::form_step;
 use crate::placement::controller::PlacementOptions;
 
@@ -102,7 +102,6 @@ async fn a_command_whose_response_is_lost_reports_what_it_did() {
     let client = client(&cluster).await;
     apply(&client, shop!()).await;
     cluster.net.lose_next_success(Kind::Drop);
-    let response =
-        client.accepting(stoa_client::Accepted::ALL).drop(&Droppable::Group("shop/row@1".into()), LIMIT).await.unwrap();
+    let response = remove(&client, &Droppable::Group("shop/row@1".into())).await.unwrap();
     assert_eq!(response.dropped, 1);
 }

@@ -5,9 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use stoa_client::{
-    Client, GroupWriter, ReadOptions, Rows, RowsError, ValueStatus, View, WriteError, WriteRow, WriterOptions,
+    Accepted, AdminError, Client, Droppable, GroupWriter, ReadOptions, Rows, RowsError, ValueStatus, View, WriteError,
+    WriteRow, WriterOptions,
 };
 use stoa_env::{OsEntropy, RealClock};
+use stoa_protocol::drops::DropAnswer;
 use stoa_protocol::message::Caller;
 use stoa_protocol::position::PartitionPosition;
 use stoa_protocol::versions::STORAGE_VERSION;
@@ -94,7 +96,11 @@ pub(crate) async fn client(cluster: &Cluster) -> TestClient {
 
 pub(crate) async fn apply(client: &TestClient, text: &str) {
     let definitions = stoa_definitions::parse_definitions("catalog", text).unwrap();
-    client.apply(definitions, LIMIT).await.unwrap();
+    client.accepting(Accepted::ALL).apply(definitions, LIMIT).await.unwrap();
+}
+
+pub(crate) async fn remove(client: &TestClient, what: &Droppable) -> Result<DropAnswer, AdminError> {
+    client.accepting(Accepted::ALL).drop(what, LIMIT).await
 }
 
 /// Writes one row, and returns the position at which it can be read.

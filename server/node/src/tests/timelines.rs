@@ -11,7 +11,7 @@ use stoa_protocol::{ErrorCode, LogIndex, Position, Value, Wire};
 
 use super::cluster::{Cluster, MemoryTransport};
 use super::fixture::shop;
-use super::schemas::{CATALOG, LIMIT, TestClient, apply, client, write};
+use super::schemas::{CATALOG, LIMIT, TestClient, apply, client, remove, write};
 
 const NAME: &str = "shop/row@1";
 
@@ -149,7 +149,7 @@ async fn a_session_follows_a_recreated_group_only_to_the_same_names_and_types() 
         (shop!("features: [{name: other, type: String}, {name: number, type: Int64}]"), Ok(8)),
         (shop!(), Ok(8)),
     ] {
-        client.accepting(stoa_client::Accepted::ALL).drop(&Droppable::Group(NAME.into()), LIMIT).await.unwrap();
+        remove(&client, &Droppable::Group(NAME.into())).await.unwrap();
         apply(&client, definition).await;
         let results = writer.write_rows(&Vec::from_iter((0..8).map(row))).await.unwrap();
         assert_eq!(results.iter().flat_map(|batch| &batch.rows).map(|at| 1 << at).sum::<u32>(), 0xff);

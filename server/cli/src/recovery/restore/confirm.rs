@@ -31,10 +31,13 @@ pub(super) fn new_cluster(plan: &str, answers: Answers) -> anyhow::Result<()> {
     Ok(())
 }
 
+pub(super) fn consequences(plan: &RestoreReport) -> Vec<Consequence> {
+    plan.groups.iter().filter(|group| group.deletes_rows_first()).map(deleted_rows).collect()
+}
+
 /// Fails if current rows are deleted without a rollback, unless that is accepted.
 pub(super) fn deletion(plan: &RestoreReport, accepted: Accepted, answers: Answers) -> Result<(), Error> {
-    let deleted = Vec::from_iter(plan.groups.iter().filter(|group| group.deletes_rows_first()).map(deleted_rows));
-    let Err(refusal) = accepted.check(&deleted) else { return Ok(()) };
+    let Err(refusal) = accepted.check(&consequences(plan)) else { return Ok(()) };
     let checked = if answers == Answers::Terminal { accept::ask(refusal).map(drop) } else { Err(refusal.into()) };
     let instead = "otherwise add memory, or restore fewer feature groups at a time with --group";
     checked.map_err(|error| Error::Refused(format!("{error:#}; {instead}")))

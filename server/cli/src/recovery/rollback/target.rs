@@ -84,7 +84,7 @@ pub fn last_load<'a>(generations: &Generations, loads: &'a [Load]) -> anyhow::Re
 
 /// The consequence of returning to the previous generation, if the current one was written long after the last switch.
 pub fn later_writes(generations: &Generations, written_us: Option<i64>) -> Option<Consequence> {
-    let last = generations.switches.last()?;
+    let last = &in_effect(&generations.switches).pop()?;
     let written_us = written_us.filter(|us| *us > last.at_us + LATER_US)?;
     Some(Consequence {
         kind: ConsequenceKind::UndoWrites,

@@ -30,6 +30,9 @@ impl Reads {
                 "the request lists more features than the feature group has",
             ));
         }
+        if !features.is_empty() {
+            state.catalog.may_read(&who, group.id, &features)?;
+        }
         let hosted = self.table.hosted_leader(request.partition)?;
         // Only the first page waits for a read index.
         if request.first_hash == 0 {
