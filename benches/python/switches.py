@@ -54,7 +54,7 @@ def measure(group: stoa.Group, *command: str) -> None:
     with subprocess.Popen([PROGRAM, *command], stdout=subprocess.DEVNULL) as process:
         while process.poll() is None:
             sent = time.perf_counter()
-            group.write({"id": random.integers(10_000, size=100), "f0": random.random(100, "float32")})
+            group.write({"id": random.choice(10_000, size=100, replace=False), "f0": random.random(100, "float32")})
             latencies.append(time.perf_counter() - sent)
     if process.returncode:
         raise SystemExit(f"stoa {command[0]} exited with status {process.returncode}")

@@ -105,6 +105,7 @@ def test_a_local_archiver_follows_restarts_and_fresh_deletes_history():
         assert rows_at("stoa-data/stoa-history/p/g_v1", "id") == [(key,) for key in expected]
 
 
+@pytest.mark.full
 def test_history_that_starts_late_has_a_baseline_and_a_gap(nodes):
     group, empty = nodes.define("late", {"x": "Int32"}), nodes.define("empty", {"x": "Int32"})
     for x in (1, 2):

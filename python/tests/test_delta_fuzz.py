@@ -176,6 +176,7 @@ def test_deletion_vectors(rng):
     assert refusals > 50
 
 
+@pytest.mark.full
 def test_commits(rng):
     members = [
         {

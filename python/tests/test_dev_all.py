@@ -54,6 +54,7 @@ def refusal(*options, **variables):
     return done.stderr
 
 
+@pytest.mark.full
 def test_history_continues_after_the_archiver_or_the_command_has_ended():
     # The archiver must use neither the cluster nor the identity that these name.
     elsewhere = {"STOA_SEEDS": f"127.0.0.1:{free_ports(1)[0]}", "STOA_API_KEY": "other", "STOA_PRINCIPAL": "other"}

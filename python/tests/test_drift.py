@@ -163,6 +163,7 @@ def check_false_alarms_and_detection(client, name, seed, engine=None):
     assert compare(client, name, training, live, engine) == wanted
 
 
+@pytest.mark.full
 def test_only_broken_features_drift(client, load, request):  # noqa: F811
     check_false_alarms_and_detection(client, f"drift_{request.node.callspec.id}", 0, load)
 

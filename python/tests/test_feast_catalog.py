@@ -253,6 +253,7 @@ def test_a_grant_or_a_kafka_source_prevents_all_drops(project: Project, user: st
     assert len(project.groups()) == 3
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", ["other", "Sales"])
 def test_an_invalid_new_view_drops_no_rows(project: Project, name: str) -> None:
     """`Sales` needs the name of the feature group that is dropped."""

@@ -83,6 +83,7 @@ def test_rows_training_sets_and_erasure_span_clusters(home: stoa.Client) -> None
     assert home.training_sets() == []
 
 
+@pytest.mark.full
 def test_writers_and_history_follow_a_move(clusters) -> None:
     home, member = clusters
     definition = group_of("ads", "clicks")

@@ -76,6 +76,7 @@ def keys_in(group, column):
     return sorted(key for batch in group.scan() for key in batch[column].to_pylist())
 
 
+@pytest.mark.full
 def test_keys_leave_every_group_that_contains_them_and_old_events_stay_out(cluster, here):
     person = Entity("person", keys={"person_id": "Int64"})
     by_person = Entity("basket", keys={"person_id": "Int32", "item": "Int64"}, partition_by=["person_id"])

@@ -267,6 +267,7 @@ def test_the_command_refuses_an_older_package(client, here, monkeypatch, capfd):
     assert "has an older one" in capfd.readouterr().err
 
 
+@pytest.mark.full
 def test_an_event_id_is_in_one_period_only(orders):
     group, _ = orders()
     group.history.backfill(events(3, 4, 4) + events(1, days=90))

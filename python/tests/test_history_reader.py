@@ -50,7 +50,7 @@ class Cluster:
     def define(self, *features, name=None, entity="e", **more):
         features = features or [Feature("x", "Binary")]
         group = stoa.FeatureGroup(name or f"g{next(_numbers)}", project="p", entity=entity, features=features, **more)
-        self.client.apply(group)
+        self.client.apply(group, accept="clear-features")
         return self.client.group(group)
 
     def reader(self, group, position=None, first_order=1):
@@ -122,6 +122,7 @@ def ids_of(reader):
     return sorted(id for _, batch in chunks for id in batch["id"].to_pylist())
 
 
+@pytest.mark.full
 def test_chunks_have_the_values_of_reads(cluster):
     random = np.random.default_rng(1)
     features = [Feature(f"f{place}", kind) for place, kind in enumerate(VALUES)] + [
@@ -157,6 +158,7 @@ def test_chunks_have_the_values_of_reads(cluster):
         assert batch.sort_by("id")[name].to_pylist() == stored[name].to_pylist(), name
 
 
+@pytest.mark.full
 def test_rows_are_coalesced_in_stream_order_and_resume_at_a_position(cluster):
     group = cluster.define(Feature("a", "Int32"), Feature("b", "String"), event_time="ts", history=True)
     reader, began = cluster.reader(group, first_order=10), cluster.native.now_us()

@@ -55,6 +55,7 @@ def train(view, days, key=1, **options):
     return view.training_set(labels, time="t", accept="label-leak", **options).to_arrow().drop(list(labels)).to_pydict()
 
 
+@pytest.mark.full
 def test_deletes_partial_writes_and_changed_features_are_inherited(version):
     old, _ = version(X, Feature("score", "Float64"), Feature("code", "Int32"), Feature("gone", "Bool"))
     old.write([{"id": 1, "at": ago(9), "x": 1, "score": 0.1, "code": 7, "gone": True}])

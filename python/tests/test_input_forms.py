@@ -240,7 +240,7 @@ def test_outcomes_find_their_requests_from_every_form(lab, names):
 
     def clicks(form):
         rows = lab.logged.log.training_set(form(outcomes), "when", defaults={"clicks": 0}, model=model)
-        return rows.to_arrow()["clicks"].to_pylist()
+        return rows.to_arrow().sort_by("request_id")["clicks"].to_pylist()
 
     check_forms(clicks, names, [0, 5, 6])
 

@@ -48,6 +48,7 @@ class Logged:
         return stoa.connect(self.client.seeds, certs=self.client.certs, api_key=key)
 
 
+@pytest.mark.full
 def test_a_reader_may_log_but_not_delete_and_others_may_not_log(cluster):
     shop = Logged(cluster, "shop")
     reader, owner = (key_of(cluster, "shop", "a", role) for role in ("reader", "owner"))
@@ -100,6 +101,7 @@ def test_the_project_of_a_personal_feature_decides_who_reads_its_columns(cluster
     assert allowed(cluster) == {"age", "is_adult", "city"}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("source", ["granted", "revoked", "own"])
 def test_a_new_mark_closes_a_log_whose_view_was_dropped(cluster, source):
     name = f"late_{source}"

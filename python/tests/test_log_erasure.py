@@ -62,6 +62,7 @@ def submit(client, entity, key=None, **body):
     return erasure["id"]
 
 
+@pytest.mark.full
 def test_a_row_is_erased_if_any_role_link_input_or_added_entity_has_the_key(cluster):
     user, order = Entity("user", keys={"user_id": "Int64"}), Entity("order", keys={"order_id": "Int64"})
     users, orders = group_of("shop", user), group_of("shop", order, courier="Int16")

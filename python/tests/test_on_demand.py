@@ -69,8 +69,9 @@ def test_inputs_stay_with_their_rows_across_batches(client, view, monkeypatch):
     labels.to_parquet("labels.parquet", row_group_size=1000)
     expected = list(labels.budget - 2 * labels.id)
     assert view.get(labels, inputs=labels, timeout=60).to_dict()["rest"] == expected
-    assert list(view.training_set("labels.parquet", "at").to_pandas().rest) == expected
-    assert view.training_set(labels, "at", name="saved").statistics().loc["rest", "max"] == max(expected)
+    assert list(view.training_set("labels.parquet", "at", accept="label-leak").to_pandas().rest) == expected
+    saved = view.training_set(labels, "at", name="saved", accept="label-leak")
+    assert saved.statistics().loc["rest", "max"] == max(expected)
     assert list(client.training_set("od/saved").to_pandas().rest) == expected
     assert view.training_set(labels, "at", name="saved").report.rows == rows
     # A restore can replace the expressions of a version.

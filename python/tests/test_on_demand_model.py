@@ -96,9 +96,10 @@ def test_reads_training_sets_and_the_model_agree(client, define, joiner, monkeyp
     if joiner.spark:
         if hasattr(joiner.spark, "sparkContext"):
             monkeypatch.setattr(joiner.spark.sparkContext, "pythonExec", sys.executable)
-        training = from_spark(view.training_set(to_spark(joiner.spark, pa.Table.from_pylist(labels)), "at"))
+        frame = to_spark(joiner.spark, pa.Table.from_pylist(labels))
+        training = from_spark(view.training_set(frame, "at", accept="label-leak"))
     else:
-        training = view.training_set(table, "at").to_arrow()
+        training = view.training_set(table, "at", accept="label-leak").to_arrow()
     assert [training[name].type for name in features] == [type_of(view.features[name]) for name in features]
     for label, served, trained in zip(labels, online, training.to_pylist(), strict=True):
         expected = expected_row(label, events, features)

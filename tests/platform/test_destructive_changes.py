@@ -79,7 +79,7 @@ def test_a_feature_whose_values_cannot_be_counted_is_cleared_only_once_that_is_a
 
 def test_the_program_the_package_and_the_manual_have_the_same_kinds() -> None:
     refused = subprocess.run([PROGRAM, "apply", "-", "--accept", "all"], capture_output=True, text=True, check=False)
-    assert f"one of {','.join(KINDS)}" in refused.stderr
+    assert f"[possible values: {', '.join(KINDS)}]" in refused.stderr
     manual = (Path(__file__).parents[2] / "docs/guides/consequences.md").read_text()
     assert tuple(re.findall(r"^\| `([a-z-]+)` \|", manual, re.MULTILINE)) == KINDS
 

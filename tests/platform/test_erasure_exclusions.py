@@ -39,6 +39,7 @@ def assert_only_the_customer_is_erased(cluster: Cluster) -> None:
     assert until(lambda: cluster.read(PETS, ROWS), lambda seen: isinstance(seen, list)) == [10, 20]
 
 
+@pytest.mark.full
 def test_a_volume_rollback_keeps_the_rows_of_a_dropped_entity_that_a_request_excluded(testbed: Testbed) -> None:
     cluster = testbed.cluster(external_record={"destination": "record"})
     define(cluster)

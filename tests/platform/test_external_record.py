@@ -86,6 +86,7 @@ def files(directory: str) -> set[Path]:
     return set(Path(directory).glob("_*/*/*"))
 
 
+@pytest.mark.full
 def test_a_volume_rollback_brings_nobody_back(cluster: Cluster, backups: str) -> None:
     people = Shop(cluster)
     assert "no external record" in cluster.must("status")

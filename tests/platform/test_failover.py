@@ -52,6 +52,7 @@ def replace(testbed: Testbed, lost: Cluster) -> Cluster:
     return new
 
 
+@pytest.mark.full
 def test_a_returning_owner_is_fenced_and_its_last_writes_can_be_merged(federation: Federation, backups: str) -> None:
     home, member = federation
     home.apply(project("shop", cluster="ranking", mirrors=["home"]), CUSTOMER, *table(SCORES))

@@ -56,6 +56,7 @@ def blocked_restore(cluster, backups, *options):
             moved.replace(file)
 
 
+@pytest.mark.full
 def test_writes_during_a_restore_are_carried_over_and_a_rollback_undoes_it(cluster, backups):
     scores = table("shop/scores", late_horizon="0s")
     cluster.apply(project("shop"), CUSTOMER, *scores, *table("shop/buys", aggregates=SUMS))

@@ -55,6 +55,7 @@ def test_a_writer_replaces_rows_and_nothing_else(cluster):
     assert cluster.read("shop/scores", [3], key=reader) == [31] and "text" in scores.features
 
 
+@pytest.mark.full
 def test_named_loads_and_aggregates_apply_once_until_they_are_undone(cluster, backups):
     cluster.apply(project("shop"), CUSTOMER, *table("shop/scores"), *table("shop/buys", aggregates=SUMS[1:]))
 

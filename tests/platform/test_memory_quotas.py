@@ -66,6 +66,7 @@ def delete(cluster: Cluster, rows: str, keys: range) -> None:
         client.group(f"{rows}@1").delete({"customer_id": list(keys)})
 
 
+@pytest.mark.full
 def test_a_load_of_ten_times_the_quota_fails_alone(shared: Cluster) -> None:
     (name, rows), (_, other) = define(shared, 8), define(shared, 8)
     shared.write(other, {1: 0})
@@ -159,6 +160,7 @@ def test_apply_warns_of_a_schema_change_that_exceeds_the_quota(shared: Cluster) 
     accepts(shared, rows)
 
 
+@pytest.mark.full
 def test_a_restore_stops_at_the_quota_and_finishes_once_it_is_raised(cluster: Cluster, backups: str) -> None:
     def restore(*options: str) -> tuple[int, str]:
         return cluster.run("restore", backups, *options)
@@ -194,6 +196,7 @@ def previous_bytes(cluster: Cluster, name: str) -> dict[str, int]:
     return {one["group"]: one["hidden_bytes"] for one in usage(cluster, name)["groups"]}
 
 
+@pytest.mark.full
 def test_a_previous_generation_gives_way_to_a_replacement(shared: Cluster) -> None:
     name, rows = define(shared, 3)
     writer = "--api-key", shared.key("nightly", name, "writer")
@@ -256,7 +259,7 @@ def test_a_refused_replacement_keeps_the_rows_and_frees_its_memory(shared: Clust
     accepts(shared, rows)
     frame = pa.table({"customer_id": range(4000), "at": [ago()] * 4000, "text": ["x" * WIDTH] * 4000})
     with shared.client() as client, pytest.raises(stoa.StoaError, match=REFUSED):
-        client.group(f"{rows}@1").write(frame.to_reader(), replace=True, name="nightly")
+        client.group(f"{rows}@1").write(frame.to_reader(), replace=True, name="nightly", accept="clear-features")
     assert "staged" not in shared.until_ok("quotas")
     accepts(shared, rows)
     assert shared.read(rows, [-5, 0]) == [-5, "not_found"]

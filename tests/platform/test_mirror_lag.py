@@ -29,6 +29,7 @@ def first_served(cluster: Cluster, name: str = "shop/copy", **level: Any) -> set
     return until(lambda: read(cluster, name, **level), lambda seen: seen != {("unavailable", None)}, 30)
 
 
+@pytest.mark.full
 def test_reads_get_their_level_or_are_marked_and_default_reads_need_no_source(federation):
     home, member = federation
     people = group("crm/people"), grant("crm/people", "shop"), view("shop/copy", "crm/people.n")

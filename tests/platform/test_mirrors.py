@@ -40,6 +40,7 @@ def steady_reads(cluster: Cluster, name: str, values: set[int], **options: Any) 
         reader.result()
 
 
+@pytest.mark.full
 def test_a_mirror_switches_to_restored_rows_and_schemas(federation: tuple[Cluster, Cluster], backups: str) -> None:
     home, member = federation
     crm = project("crm", cluster="home", mirrors=["ranking"], access={"owners": ["admin"]})

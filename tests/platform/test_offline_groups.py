@@ -76,7 +76,7 @@ def test_writes_go_to_history_and_everything_online_is_refused(cluster: Cluster)
     assert "`format: debezium` needs online rows" in cluster.try_apply(source).output
     assert "needs `history: true`" in cluster.try_apply(group(NAME, history=False, online=False)).output
 
-    with pytest.raises(stoa.InvalidInput, match="the 2 rows"):
+    with pytest.raises(stoa.InvalidInput, match="replaces 2 live rows with 0"):
         scores.write([], replace=True)
     assert scores.write(rows({2: 21}, 90), replace=True).replaced == {"rows_before": 2, "rows_after": 1}
     assert trained(cluster) == [None, 21, None]

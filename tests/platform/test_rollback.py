@@ -291,7 +291,7 @@ def test_rows_dated_before_the_start_of_their_load_are_undone(
     monkeypatch.setattr(stoa.Group, "loads", lambda _: [replace(last, started_us=last.ended_us)])
     monkeypatch.setattr(rollback, "SKEW_US_MAX", 600 * 10**6)
     job = dict.fromkeys(("offline", "previous", "dry_run", "json"), False)
-    job |= {"group": scores.name, "to_us": last.ended_us, "undoes": "the load", "yes": True}
+    job |= {"group": scores.name, "to_us": last.ended_us, "undoes": "the load", "yes": True, "accept": []}
     if neighbor:
         with pytest.raises(stoa.Conflict, match="clocks may differ") as refused:
             rollback.run_command(client, job)

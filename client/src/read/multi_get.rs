@@ -553,7 +553,10 @@ impl MultiGet {
     /// Why a sub-request has no response.
     pub(crate) fn failure(&self, now: BootTime) -> Option<ErrorBody> {
         let Some((due, node)) = self.slot(now).filter(|_| self.open > 0) else {
-            return self.last_errors().next().cloned();
+            let is_stale = |of: &SubRequest| matches!(&of.state, State::Answered(answer) if answer.head.stale);
+            let is_refused = self.on_lag == Some(OnStale::Refuse) && self.sub_requests.iter().any(is_stale);
+            let lag = || ErrorBody::new(ErrorCode::NoQuorum, "every replica that answered lags or has no quorum");
+            return self.last_errors().next().cloned().or_else(|| is_refused.then(lag));
         };
         let error = ErrorBody::new(ErrorCode::QuotaExceeded, format!("project quota exceeded on node {node}"));
         Some(ErrorBody { retry_after_ms: due.since(now).as_micros().div_ceil(1_000) as u32, ..error })

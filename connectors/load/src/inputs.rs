@@ -116,6 +116,7 @@ async fn write_all<T: Transport>(
         let (start, aborts) = (RealClock.boot(), input.request.on_bad == OnBad::Abort);
         *current = Some(at);
         input.set_checker(checker.clone()).await?;
+        input.checks_order = enforces_checks;
         if let Some(time_us) = job.fixed_time_us() {
             input.set_load_time(time_us).await?;
         }

@@ -44,6 +44,8 @@ pub struct OpenLoad<T: Transport> {
     pub(super) report: LoadReport,
     /// The report of a check, and the newest event time.
     pub(super) checked: Option<(LoadReport, Option<i64>)>,
+    /// Whether a scan refuses rows that nothing orders. An earlier release may have completed a load with such rows.
+    pub(super) checks_order: bool,
     /// For the changes of a table, the results of the checks that judge the whole table.
     table_results: CheckResults,
 }
@@ -138,6 +140,7 @@ impl<T: Transport> OpenLoad<T> {
             history_timeout,
             report,
             checked: None,
+            checks_order: true,
             table_results: CheckResults::default(),
         };
         load.set_load_time(request.at_us.unwrap_or(session.now_us)).await?;
@@ -236,17 +239,18 @@ impl<T: Transport> OpenLoad<T> {
         let (source, mut report, now_us) = (self.source.clone(), self.report.clone(), self.session.now_us);
         let (served_from_us, expired_before_us) =
             (served_from_us(self.group(), now_us), self.group().expired_before(now_us));
-        let aborts = self.request.on_bad == OnBad::Abort;
+        let (aborts, checks_order) = (self.request.on_bad == OnBad::Abort, self.checks_order);
         let check = move || {
-            let (mut stats, mut order) = (InputStats::default(), source.order_check()?);
+            let (mut stats, mut order) =
+                (InputStats::default(), checks_order.then(|| source.order_check()).transpose()?);
             let features = source.features();
             let found = check_chunks(&source, &*progress, |chunk| {
                 stats.add(chunk, &features, served_from_us);
-                order.add(chunk);
+                order.iter_mut().for_each(|order| order.add(chunk));
                 report.add_event_times(&chunk.rows.event_times, expired_before_us);
             })?;
             // Invalid rows are reported first.
-            if !(aborts && found.rows_bad > 0) {
+            if let Some(order) = order.filter(|_| !(aborts && found.rows_bad > 0)) {
                 order.finish()?;
             }
             report.add_rows(found.rows_read, found.rows_bad, found.bad);

@@ -164,7 +164,7 @@ def _check_keys(table: FeatureView, group: stoa.FeatureGroup, keys: Mapping[str,
     if not has_keys_of(keys, table):
         raise stoa.Conflict(
             f"{group.full_name} is keyed by {keys}, but the feature view now has the keys {keys_of(table)}; give it "
-            f"another name, or delete the rows with `stoa drop group {group.full_name}`"
+            f"another name, or delete the rows with `stoa drop group {group.full_name} --yes`"
         )
 
 

@@ -29,6 +29,8 @@ fn a_flag_takes_the_same_kind_of_value_in_every_command() {
     cli.build();
     collect_flags(&cli, &mut flags);
     assert!(flags["to"].contains_key("TIME"));
+    // The gaps of a history are the only thing that their command can accept.
+    flags.get_mut("accept").unwrap().retain(|_, command| command != "gaps");
     flags.retain(|_, values| values.len() > 1);
     assert!(flags.is_empty(), "rename these flags, or give their values one name: {flags:#?}");
 }

@@ -114,7 +114,7 @@ def _update_definitions(world: World, text: str) -> bool:
         if group.dropped:
             # A feature must be added before it can be dropped.
             added = next(catalog.group_definitions(world.model, name, replace(group, dropped=frozenset())))
-            world.run(world.home, "apply", world.home.definitions(added))
+            world.run(world.home, "apply", world.home.definitions(added), "--accept=expire-rows")
         for feature in sorted(group.dropped):
             world.run(world.home, "drop", "view", f"{catalog.view_of(name, feature)}@1", "--yes")
         path = world.home.definitions(*catalog.group_definitions(world.model, name, group))

@@ -119,7 +119,9 @@ async fn change_rows(cluster: &LocalCluster, round: i64) -> anyhow::Result<()> {
         format!("buyer_id,at,order_id,amount\n{}", String::from_iter(orders)),
     )?;
     let cities = String::from_iter((0..30).map(|buyer| format!("{buyer},{},city {round},,\n", now_s - 50)));
-    std::fs::write(cluster.dir().join("cities.csv"), format!("buyer_id,at,city,order_id,amount\n{cities}"))?;
+    // A replacement needs a value for each feature that has some, because the released CLI cannot accept their loss.
+    let complete = format!("30,{},city {round},1,2.5\n", now_s - 50);
+    std::fs::write(cluster.dir().join("cities.csv"), format!("buyer_id,at,city,order_id,amount\n{cities}{complete}"))?;
     let erased = format!("buyer_id={round}");
     let commands: [&[&str]; 6] = [
         &["load", "shop/orders@1", "orders.csv"],

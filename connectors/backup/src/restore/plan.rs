@@ -325,10 +325,10 @@ fn check_log(
     match existing.get(&id) {
         Some(old) if old.definition != entry.definition => Err(format!(
             "differs from the backup, and its log has the rows of the current definition; first remove its `logging` \
-             and run `stoa drop group {name}`"
+             and run `stoa drop group {name} --yes`"
         )),
         None if !saved.iter().any(is_same_log) => {
-            Err(format!("has a log with the rows of another definition; first run `stoa drop group {name}`"))
+            Err(format!("has a log with the rows of another definition; first run `stoa drop group {name} --yes`"))
         }
         _ => Ok(()),
     }

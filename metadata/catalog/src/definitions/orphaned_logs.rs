@@ -44,7 +44,7 @@ impl Catalog {
                 let log = log.full_name();
                 let message = format!(
                     "cannot create view {view}, because its log {log} has the rows of {which} definition. Only the same \
-                     one with `logging` continues it. Use a new version, or first run `stoa drop group {log}`, which leaves the log's table in its storage"
+                     one with `logging` continues it. Use a new version, or first run `stoa drop group {log} --yes`, which leaves the log's table in its storage"
                 );
                 return reject(ErrorCode::Conflict, message);
             }
@@ -95,7 +95,7 @@ impl Catalog {
             let message = format!(
                 "cannot drop view {view} without its log, which lacks the key {link} of {feature}: if that feature \
                  became personal, erasures would miss it. Keep the view, or first remove its `logging` and run \
-                 `stoa drop group {log}`"
+                 `stoa drop group {log} --yes`"
             );
             reject(ErrorCode::Conflict, message)
         })

@@ -63,6 +63,11 @@ impl<'a> State<'a> {
         is_valid
     }
 
+    /// Whether it has a sum that is overflowing, which nodes below cluster version 25 cannot load.
+    pub fn has_large_sums(&self) -> bool {
+        !self.large_sums.is_empty()
+    }
+
     /// The stored encoding. After [`Self::trim_ids`], it always fits a value.
     pub fn bytes(&self) -> Cow<'_, [u8]> {
         self.large_sums.append_to(self.words.as_flattened())

@@ -124,15 +124,17 @@ async fn delete(
         older.extend(answer.older.iter().map(|at| batch.rows[*at as usize] as usize));
     }
     let kept = stored.kept_rows(event_time, &older).map_or(Vec::new(), |kept| kept.rows);
-    // This only improves the message, so a failure is ignored.
+    // This improves the message, and stands in for the first lookup if that has failed.
     let after = group.key_statuses(&canonical, DELETE_DEADLINE).await.ok();
     let rows = keys.into_iter().enumerate().map(|(row, key)| {
+        let status = after.as_ref().map(|after| after[row]);
         let outcome = match stored.status(row) {
+            None if matches!(status, Some(KeyStatus::Row(time_us)) if time_us > event_time) => Outcome::Newer,
             _ if kept.contains(&row) || (at.is_some() && older.contains(&row)) => Outcome::Newer,
             None | Some(KeyStatus::Row(_)) => Outcome::Deleted,
             Some(_) => Outcome::NotFound,
         };
-        Row { key, outcome, status: after.as_ref().map(|after| after[row]) }
+        Row { key, outcome, status }
     });
     Ok((rows.collect(), event_time))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use stoa_client::{ReadOptions, Rows, ValueStatus};
+use stoa_client::{Accepted, ReadOptions, Rows, ValueStatus};
 use stoa_definitions::parse_definitions;
 use stoa_protocol::backup::{BackupCommand, CatalogEntry, CatalogExport, ExportRequest, RestoreCatalog};
 use stoa_protocol::catalog::Definition;
@@ -102,7 +102,12 @@ async fn reads_follow_new_expressions_and_never_hide_an_outage() {
     assert_eq!(read(&view, LIMIT).await.unwrap(), [5, 10, 15].map(present));
 
     let replace = async |old, new| {
-        let version = client.change(&replacement(&VIEW.replace::<&str>(old, new)), LIMIT).await.unwrap().version;
+        let version = client
+            .accepting(Accepted::ALL)
+            .change(&replacement(&VIEW.replace::<&str>(old, new)), LIMIT)
+            .await
+            .unwrap()
+            .version;
         let is_applied = || (1..=3).all(|node| cluster.node(node).state().map.version >= version);
         until("all nodes have the new view", is_applied).await;
     };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use stoa_catalog::Principal;
-use stoa_protocol::aggregate::Layout;
+use stoa_protocol::aggregate::{Layout, State};
 use stoa_protocol::backup::RestoreRows;
 use stoa_protocol::generation::RestoreCounts;
 use stoa_protocol::key::check_key;
@@ -11,7 +11,7 @@ use stoa_protocol::limits::BATCH_ROWS_MAX;
 use stoa_protocol::operations::ControlKind;
 use stoa_protocol::scan::{HashRange, key_hasher};
 use stoa_protocol::stored_rows::{RowHeader, StoredRows};
-use stoa_protocol::versions::{BACKUP_VERSION, LOADS_VERSION};
+use stoa_protocol::versions::{BACKUP_VERSION, EXACT_VERSION, LOADS_VERSION};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, Wire, text};
 use stoa_store::Command;
 
@@ -72,6 +72,9 @@ impl Writes {
 
         let stamp = self.clock.first_stamp(&hosted, deadline.since(self.ctx.now())).await;
         check(&rows, group, hashes, stamp.events_until_us)?;
+        if state.cluster_version < EXACT_VERSION {
+            check_no_large_sums(&rows, group)?;
+        }
         self.memory.check_memory_for_rows(&hosted)?;
         let reader = hosted.view.reader();
         let write_kind = match epoch {
@@ -156,4 +159,18 @@ fn check(rows: &StoredRows, group: &FeatureGroup, hashes: HashRange, event_time_
         }
     }
     Ok(rows.check(|json| serde_json::from_slice::<serde::de::IgnoredAny>(json).is_ok())?)
+}
+
+/// A replica of the previous release would clear such a state at the key's next event, while the others keep it.
+fn check_no_large_sums(rows: &StoredRows, group: &FeatureGroup) -> Result<(), ErrorBody> {
+    let Some(layout) = Layout::new(&group.features)? else { return Ok(()) };
+    let mut state = State::new(&layout);
+    for row in rows.decode(group)? {
+        let row = row?;
+        if state.load(row.last_value().len(), |to| to.copy_from_slice(row.last_value())) && state.has_large_sums() {
+            let message = format!("a row has a sum that has overflowed, which needs cluster version {EXACT_VERSION}");
+            return Err(ErrorBody::new(ErrorCode::WrongVersion, message));
+        }
+    }
+    Ok(())
 }

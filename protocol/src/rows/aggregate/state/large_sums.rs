@@ -62,6 +62,10 @@ impl LargeSums {
         state.iter().copied().chain(records.chain([count as i64]).flat_map(i64::to_le_bytes)).collect()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Whether a value must be added through [`Self::add`].
     #[inline]
     pub fn may_need(&self, one: Accumulator, value: i128) -> bool {

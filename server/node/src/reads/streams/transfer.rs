@@ -55,10 +55,13 @@ pub(super) struct Transfers {
     failures: Mutex<Failures>,
 }
 
-/// The first and the last failure of each node since its last answer. All partitions share them, so that the moves away
-/// from a lost node wait once.
+/// The first and the last failure of each replica since its last answer. Those of a silent node are shared by all
+/// partitions, so that the moves away from a lost node wait once.
 #[derive(Default)]
-struct Failures(BTreeMap<NodeId, (BootTime, BootTime)>);
+struct Failures(BTreeMap<Failing, (BootTime, BootTime)>);
+
+/// A node, and the partition unless the node is silent.
+type Failing = (NodeId, Option<PartitionId>);
 
 /// How far a spool must reach.
 #[derive(Debug, Clone, Copy)]
@@ -196,7 +199,9 @@ impl ChangeStreams {
             return tracing::warn!(%error, "cannot list the files of unarchived rows");
         }
         let missing = self.missing(target_for);
-        let silent = self.silent_nodes(missing.iter().flat_map(|wanted| &wanted.nodes).copied().collect()).await;
+        let nodes = BTreeSet::from_iter(missing.iter().flat_map(|wanted| &wanted.nodes).copied());
+        let silent = self.silent_nodes(nodes.clone()).await;
+        nodes.difference(&silent).for_each(|node| _ = lock(&self.transfers.failures).0.remove(&(*node, None)));
         let copies = Vec::from_iter(missing.iter().map(|wanted| self.copy_and_report(wanted, &silent)));
         futures_util::stream::iter(copies).buffer_unordered(COPIES_MAX).count().await;
     }
@@ -231,10 +236,11 @@ impl ChangeStreams {
     async fn fill_start(&self, wanted: &Wanted, hole: Span, silent: &BTreeSet<NodeId>) -> Result<(), CopyError> {
         // The index after which each replica that has answered has changes.
         let (mut begins, mut failure) = (BTreeMap::new(), None);
+        let partition = Some(wanted.stream.partition);
         for &node in wanted.nodes.iter().filter(|node| Some(**node) == wanted.leader || !silent.contains(node)) {
             match self.request_changes(node, wanted, hole.after).await {
                 Ok(PartitionChanges::Found(range)) if range.through > hole.after => {
-                    lock(&self.transfers.failures).0.remove(&node);
+                    lock(&self.transfers.failures).0.remove(&(node, partition));
                     return self.save_copy(wanted, hole, range).await;
                 }
                 Ok(PartitionChanges::Gone(begin)) if begin > hole.after => _ = begins.insert(node, begin),
@@ -243,9 +249,10 @@ impl ChangeStreams {
             }
         }
         let mut failures = lock(&self.transfers.failures);
-        failures.0.retain(|node, _| !begins.contains_key(node));
+        failures.0.retain(|(node, of), _| !(*of == partition && begins.contains_key(node)));
+        let mut is_lost = |node| failures.add((node, partition.filter(|_| !silent.contains(&node))), self.ctx.now());
         let is_settled = wanted.leader.is_none_or(|leader| begins.contains_key(&leader))
-            && wanted.outgoing.is_none_or(|node| begins.contains_key(&node) || failures.add(node, self.ctx.now()));
+            && wanted.outgoing.is_none_or(|node| begins.contains_key(&node) || is_lost(node));
         drop(failures);
         let Some(&through) = begins.values().min().filter(|_| is_settled) else {
             return Err(failure.unwrap_or(CopyError::Unavailable));
@@ -290,12 +297,12 @@ impl ChangeStreams {
 }
 
 impl Failures {
-    /// Returns whether the node has now failed for [`OUTGOING_TIMEOUT`]. A failure after a long pause counts as the first.
-    fn add(&mut self, node: NodeId, now: BootTime) -> bool {
-        let recent = self.0.get(&node).filter(|(_, last)| now.since(*last) < 3 * OUTGOING_TIMEOUT);
-        let first = recent.map_or(now, |(first, _)| *first);
-        self.0.insert(node, (first, now));
-        now.since(first) >= OUTGOING_TIMEOUT
+    /// Returns whether it has now failed for [`OUTGOING_TIMEOUT`]. A failure after a long pause counts as the first.
+    fn add(&mut self, failing: Failing, now: BootTime) -> bool {
+        self.0.retain(|_, (_, last)| now.since(*last) < 3 * OUTGOING_TIMEOUT);
+        let (first, last) = self.0.entry(failing).or_insert((now, now));
+        *last = now;
+        now.since(*first) >= OUTGOING_TIMEOUT
     }
 }
 
@@ -322,7 +329,7 @@ mod tests {
     #[test]
     fn a_node_is_given_up_only_after_failing_for_some_time() {
         let mut failures = Failures::default();
-        let fails_at = |seconds| failures.add(NodeId(1), BootTime(0).plus(Duration::from_secs(seconds)));
+        let fails_at = |seconds| failures.add((NodeId(1), None), BootTime(0).plus(Duration::from_secs(seconds)));
         assert_eq!([0, 19, 20, 70, 200, 220].map(fails_at), [false, false, true, true, false, true]);
     }
 
