@@ -304,8 +304,8 @@ async fn every_kept_backup_restores_its_own_state_and_pruning_frees_the_rest() -
     ensure!(listed["backups"].as_array().map(Vec::len) == Some(1) && listed["backups"][0]["backup"] == 6, "{listed}");
 
     // A backup of an emptied cluster must not cause the good backups to be pruned.
-    stoa(&cluster, "drop view shop/item@1").await?;
-    stoa(&cluster, &format!("drop group {GROUP}")).await?;
+    stoa(&cluster, "drop view shop/item@1 --yes").await?;
+    stoa(&cluster, &format!("drop group {GROUP} --yes")).await?;
     define(&client).await?;
     fails(&cluster, "backup dest --keep 1", "the last backup has 900").await?;
     ensure!(stoa(&cluster, "backup dest --allow-shrink --json").await?.json()?["rows"] == 0);

@@ -173,7 +173,7 @@ async fn sources_stay_paused_until_an_interrupted_restore_is_finished() -> anyho
     report(&setup.client, "dropped", &[5]).await?;
     setup.stoa("backup dest").await?;
     report(&setup.client, "stock", &[90, 80]).await?;
-    setup.stoa("drop source shop/dropped").await?;
+    setup.stoa("drop source shop/dropped --accept delete-checkpoints").await?;
 
     // The verification reads the file once. The restore then blocks on the second read.
     let (pipe, moved) = setup.block_rows().await?;

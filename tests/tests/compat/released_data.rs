@@ -574,6 +574,18 @@ async fn directories_of_version_24_open_with_encoders_and_logs() -> anyhow::Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_version_25_open_with_an_overflowed_sum() -> anyhow::Result<()> {
+    let more = async |dir: &Path| {
+        let (read, large) = ("get exact/debts@1 account_id=1 --deadline-ms 20000", 9 * 10_i128.pow(37));
+        expect_output(dir, read, 0, &(large + 25).to_string()).await?;
+        std::fs::write(dir.join("paid.csv"), format!("account_id,at,amount\n1,2027-01-03T00:00:00Z,-{}\n", large + 1))?;
+        expect_output(dir, "load exact/debts@1 paid.csv", 0, "").await?;
+        expect_output(dir, read, 0, &(large + 24).to_string()).await
+    };
+    tokio::time::timeout(4 * LIMIT, opens("version-25", more)).await?
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_6_restores() -> anyhow::Result<()> {
     restores(6, CHAINED_READ, CHAINED_SUM).await
 }
