@@ -1,9 +1,11 @@
-"""Most tests share one cluster, and define their own feature groups in it."""
+"""The tests of a module share one cluster, and define their own feature groups in it.
+
+Each history keeps the archiver and the nodes polling, so a cluster for all modules would slow down the later ones.
+"""
 
 import itertools
 import warnings
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import replace
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -17,15 +19,9 @@ from support import Define
 pytest_plugins = ["package_fixtures"]
 
 _numbers = itertools.count()
-_archived: list[tuple[stoa.Client, stoa.FeatureGroup]] = []
 
 
-def cluster_scope(fixture_name: str, config: pytest.Config) -> str:
-    """The slow tests leave so many histories to poll that each module needs a new cluster."""
-    return "module" if config.getoption("--full") else "session"
-
-
-@pytest.fixture(scope=cluster_scope)
+@pytest.fixture(scope="module")
 def client() -> Iterator[stoa.LocalClient]:
     with TemporaryDirectory() as directory:
         client = stoa.local(directory)
@@ -34,8 +30,8 @@ def client() -> Iterator[stoa.LocalClient]:
         client.stop()
 
 
-@pytest.fixture(scope=cluster_scope)
-def define(client: stoa.Client, request: pytest.FixtureRequest) -> Define:
+@pytest.fixture(scope="module")
+def define(client: stoa.Client) -> Define:
     def define(features: dict[str, Any], keys: Any = None, **more: Any) -> tuple[stoa.Group, stoa.View]:
         name = f"t{next(_numbers)}"
         entity = stoa.Entity(name, keys=keys or {"id": "Int64"})
@@ -43,27 +39,12 @@ def define(client: stoa.Client, request: pytest.FixtureRequest) -> Define:
         group = stoa.FeatureGroup(name, project="p", entity=entity, features=columns, **more)
         view = stoa.FeatureView(f"{name}_view", project="p", entities=[entity], features=[group])
         client.apply(entity, group, view)
-        if group.history and request.scope == "session":
-            _archived.append((client, group))
         return client.group(group), client.view(view)
 
     return define
 
 
-@pytest.fixture(scope="module", autouse=True)
-def drop_archived_groups() -> Iterator[None]:
-    """Each history keeps the archiver and the node polling, which would slow down all later modules."""
-    yield
-    while _archived:
-        client, group = _archived.pop()
-        # A test may have dropped them, or added a definition that depends on them.
-        with warnings.catch_warnings(), suppress(stoa.StoaError):
-            warnings.simplefilter("ignore")
-            client.drop("view", f"p/{group.name}_view@1", accept=KINDS)
-            client.drop("group", group.full_name, accept=KINDS)
-
-
-@pytest.fixture(scope=cluster_scope)
+@pytest.fixture(scope="module")
 def doubles(define: Define) -> stoa.View:
     """x is twice the id, for ids below 5,000."""
     group, view = define({"x": "Float32"})

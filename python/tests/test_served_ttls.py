@@ -25,7 +25,9 @@ def set_ttl(client, group, **changes):
     group.history.flush()
     before = now()
     fields = {"features": [stoa.Feature("x", "Int64")], "event_time": "at", "history": True}
-    client.apply(stoa.FeatureGroup(group.entity, project="p", entity=group.entity, **fields, **changes), accept="expire-rows")
+    client.apply(
+        stoa.FeatureGroup(group.entity, project="p", entity=group.entity, **fields, **changes), accept="expire-rows"
+    )
     group.history.flush()
     return before
 

@@ -16,7 +16,7 @@ use crate::wait::LIMIT;
 pub async fn define_source(cluster: &LocalCluster, name: &str, topic: &str, start: &str) -> anyhow::Result<()> {
     let fields = format!("project: shop, name: {name}, topic: {topic}, format: json, group: {GROUP}, start: {start}");
     std::fs::write(cluster.dir().join("source.yaml"), format!("{{kind: source, {fields}}}"))?;
-    run(cluster, &["apply", "source.yaml"]).await?.succeeded().map(drop)
+    run(cluster, &["apply", "source.yaml", "--accept", "delete-checkpoints"]).await?.succeeded().map(drop)
 }
 
 /// The status of `shop/NAME`.

@@ -3,17 +3,13 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use stoa::certs::ensure_local;
 use stoa::local_cluster::{LocalCluster, ZONES};
 use stoa_client::Client;
 use stoa_env::{Clock, QuicTransport, RealClock};
-use stoa_protocol::catalog::{Definition, ProjectDefinition};
-use stoa_protocol::message::{ApplyRequest, Empty, Kind};
 use stoa_tests::command::{finish, run};
-use stoa_tests::direct::{DirectClient, DirectError};
 use stoa_tests::items::{define, rows, writer};
 use stoa_tests::replicas::{Digests, at_latest_version, equal_digests, files};
 use stoa_tests::{repository, start};
@@ -45,7 +41,10 @@ impl State {
         let digests = equal_digests(client).await?;
         // Every definition increases the map version, and nothing else does once the cluster has formed.
         let catalog = run(cluster, &["status", "--json"]).await?.json()?["map_version"].to_string();
-        Ok(Self { digests, catalog, files: files(cluster)? })
+        let mut files = files(cluster)?;
+        // A node creates its audit log at the first change that it handles as the leader, even if that is refused.
+        files.retain(|file| !file.to_string_lossy().contains("audit/changes"));
+        Ok(Self { digests, catalog, files })
     }
 }
 
@@ -60,16 +59,6 @@ async fn bad_requests_are_refused_by_name_and_change_nothing() -> anyhow::Result
     let dir = cluster.dir().join("bad");
     std::fs::create_dir(&dir)?;
     at_latest_version(&client).await?;
-    // A node creates its audit log when it is first asked for a change, whether or not it leads.
-    let project = Definition::Project(ProjectDefinition { name: "not a name".into(), description: String::new() });
-    let request = ApplyRequest { definitions: vec![project] };
-    for node in 1..=3 {
-        let direct = DirectClient::to(&cluster, &client, node)?;
-        let refused = direct.call::<Empty>(Kind::Apply, &request, Duration::from_secs(30)).await;
-        ensure!(matches!(refused, Err(DirectError::Refused(_))), "{refused:?}");
-    }
-    let audited = files(&cluster)?.iter().filter(|file| file.to_string_lossy().contains("audit/changes")).count();
-    ensure!(audited >= 3, "{:?}", files(&cluster));
     let before = State::of(&cluster, &client).await?;
     let mut failures = Vec::new();
     for Case { args, expected } in [gets(), loads(&dir)?, applies(&dir)?, connections(&dir)?].into_iter().flatten() {
