@@ -28,6 +28,7 @@ class Project:
     def __init__(self, client: stoa.Client, name: str = "") -> None:
         self.client, self.name = client, name or f"m{uuid4().hex[:12]}"
         self._online = {"type": "stoa", "seeds": client.seeds, "certs": client.certs, "accept": list(KINDS)}
+        self._online["on_bad"] = "skip"
         self.sqlite = self._store("sqlite", {"type": "sqlite", "path": f"{self.name}-online.db"})
         self.stoa = self._store("stoa", self._online)
 

@@ -251,13 +251,17 @@ def test_what_cannot_be_stored_is_reported_and_the_other_rows_are_served(
     shops = ["fits", "", "k" * 1025, "long list", "long row"]
     rows = {"Shop": shops, "x": range(5), "list": [[1] * 8192, [], [], [1] * 8193, []], "at": NOW, "made": NOW}
     pd.DataFrame(rows | {name: ["a"] * 4 + ["a" * 60_000] for name in texts}).to_parquet("rows.parquet")
+    with pytest.raises(stoa.InvalidInput, match="1 rows would be written with a null for list.*`on_bad: skip`"):
+        store.materialize(NOW - HOUR, NOW + HOUR)
+    assert store.get_online_features(["s:x"], {"Shop": shops}).to_dict()["x"] == [None] * 5
+    store.config.online_store.on_bad = "skip"
     store.materialize(NOW - HOUR, NOW + HOUR)
     answer = store.get_online_features(["s:x", "s:list"], {"Shop": shops}).to_dict()
     assert (answer["x"], answer["list"]) == ([0, None, None, 3, None], [[1] * 8192, None, None, None, None])
     assert sorted(warned(caplog)) == [
-        "feature view s: 1 of 5 rows were not written because their values total more than 1.75 MiB",
+        "feature view s: 1 of 5 rows were skipped because their values total more than 1.75 MiB",
         "feature view s: 1 of 5 rows were written with a null for list because the value is over 64 KiB",
-        "feature view s: 2 of 5 rows were not written because their key is null, empty, too long or of the wrong type",
+        "feature view s: 2 of 5 rows were skipped because their key is null, empty, too long or of the wrong type",
     ]
 
 
@@ -265,6 +269,7 @@ def test_a_vector_of_another_length_is_reported(store: FeatureStore, caplog: pyt
     users = table("u", {})
     users.features.append(Field(name="x", dtype=t.Array(t.Float32), vector_length=2))
     store.apply([users])
+    store.config.online_store.on_bad = "skip"
     write(store, "u", id=[1, 2, 3, 4], x=[[0.5, 1.0], [], [0.5] * 3, None])
     assert read(store, "u:x", 1, 2, 3, 4) == [[0.5, 1.0], None, None, None]
     assert warned(caplog) == [
@@ -274,9 +279,13 @@ def test_a_vector_of_another_length_is_reported(store: FeatureStore, caplog: pyt
 
 def test_a_row_without_an_event_time_is_reported(store: FeatureStore, caplog: pytest.LogCaptureFixture) -> None:
     store.apply([table("u", {"x": t.Int64})])
-    write(store, "u", id=[1, 2], x=[1, 2], at=[None, NOW], made=[NOW, None])
+    rows = {"id": [1, 2], "x": [1, 2], "at": [None, NOW], "made": [NOW, None]}
+    with pytest.raises(stoa.InvalidInput, match="no event time"):
+        write(store, "u", **rows)
+    store.config.online_store.on_bad = "skip"
+    write(store, "u", **rows)
     assert read(store, "u:x", 1, 2) == [None, 2]
-    assert warned(caplog) == ["feature view u: 1 of 2 rows were not written because they have no event time"]
+    assert warned(caplog) == ["feature view u: 1 of 2 rows were skipped because they have no event time"]
 
 
 @pytest.mark.parametrize("engine", ["local", ENGINE])

@@ -68,7 +68,7 @@ class _Output(LocalOutputNode):  # type: ignore[misc]
             return super().execute(context)
         utils._validate_vector_field_lengths(rows, view)
         features = [field.name for field in view.features]
-        with Writer(view.name) as writer:
+        with Writer(view.name, config.online_store.on_bad) as writer:
             for batch in rows.to_batches(BATCH_ROWS):
                 if batch.num_rows:
                     store._write(config, view, features, writer, functools.partial(_rows, view, batch))

@@ -40,6 +40,8 @@ class StoaOnlineStoreConfig(FeastConfigBaseModel):  # type: ignore[misc]
     timeout: float = Field(default=5.0, gt=0, le=60)
     enforce_ttl: bool = True
     """Whether rows expire by the `ttl` of their feature view, from the next `feast apply` on."""
+    on_bad: Literal["abort", "skip"] = "abort"
+    """Whether a write fails for a row or value that Stoa cannot store, or leaves it out."""
     accept: list[Kind] = Field(default_factory=list)
     """The kinds of consequences that `feast apply` may have, such as `delete-rows` for a removed feature view."""
 
@@ -86,7 +88,7 @@ class StoaOnlineStore(OnlineStore):  # type: ignore[misc]
     ) -> None:
         # Feast lists the join keys among the values of an on-demand view.
         keys = {field.name for field in table.entity_columns} - {field.name for field in table.features}
-        with Writer(table.name) as writer:
+        with Writer(table.name, config.online_store.on_bad) as writer:
             for names, alike in itertools.groupby(data, lambda event: event[1].keys()):
                 features = [name for name in names if name not in keys]
                 while events := list(itertools.islice(alike, BATCH_ROWS)):

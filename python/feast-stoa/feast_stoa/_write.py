@@ -1,4 +1,4 @@
-"""Writes rows to a feature group. Values that Stoa cannot store are reported, and do not stop the other rows."""
+"""Writes rows to a feature group. Data that Stoa cannot store stops the write, unless `on_bad` is "skip"."""
 
 import logging
 import time
@@ -23,6 +23,7 @@ BATCH_ROWS = 8192
 _VALUE_BYTES_MAX = 64 << 10
 # A row must fit a batch of 2 MiB, with its key, its fixed-width values and the headers of its columns.
 _ROW_BYTES_MAX = 1792 << 10
+_INVALID_KEY = "their key is null, empty, too long or of the wrong type"
 _ITEM_BYTES = {"Bool": 1, "Int8": 1, "Int16": 2, "Int32": 4, "Float32": 4, "Date": 4}
 
 # This uses `logging`, because `warnings` would show each message only once in the life of a server.
@@ -51,8 +52,8 @@ class Rows(NamedTuple):
 class Writer:
     """Writes the rows of one call from Feast. On exit it logs one warning for each kind of problem."""
 
-    def __init__(self, view: str) -> None:
-        self._view = view
+    def __init__(self, view: str, on_bad: str) -> None:
+        self._view, self._skips = view, on_bad == "skip"
         self._problems: Counter[str] = Counter()
         self._rows = self._written = self._expired = 0
 
@@ -61,7 +62,7 @@ class Writer:
 
     def __exit__(self, *_: object) -> None:
         for problem, rows in self._problems.items():
-            _log.warning("feature view %s: %d of %d rows %s", self._view, rows, self._rows, problem)
+            _log.warning("feature view %s: %d of %d rows were %s", self._view, rows, self._rows, problem)
         if self._written and self._expired == self._written:
             _log.warning(
                 "feature view %s: all %d written rows have already expired, so none is served. Use a longer `ttl`, or "
@@ -74,6 +75,12 @@ class Writer:
     def write(self, group: stoa.Group, columns: list[Column], rows: Rows) -> None:
         native, keys = group._open(), key_lists(group, rows.keys)
         skipped, problems = _screen(native.invalid_keys(keys), columns, rows)
+        # No read can ask for an invalid key, so nothing is lost with its row.
+        if not self._skips and (lost := [problem for problem in problems if _INVALID_KEY not in problem]):
+            raise stoa.InvalidInput(
+                f"feature view {self._view}: stopped, since {problems[lost[0]]} rows would be {lost[0]}. Earlier rows "
+                "may have been written. Correct the rows, or set `on_bad: skip` for the online store"
+            )
         # Of two rows with one event time, the one that was created later wins.
         sequences = [max(0, created or 0) for created in rows.created_times]
         values = zip(*rows.values, strict=True) if columns else [()] * len(sequences)
@@ -97,7 +104,7 @@ class Writer:
 
 def _screen(invalid_keys: list[int], columns: list[Column], rows: Rows) -> tuple[set[int], Counter[str]]:
     """The rows to skip, and how many rows have each problem. Replaces invalid values in `rows` with nulls."""
-    skipped = dict.fromkeys(invalid_keys, "their key is null, empty, too long or of the wrong type")
+    skipped = dict.fromkeys(invalid_keys, _INVALID_KEY)
     skipped |= {row: "they have no event time" for row, at in enumerate(rows.event_times) if at is None}
     problems: Counter[str] = Counter()
     sizes = []
@@ -111,12 +118,12 @@ def _screen(invalid_keys: list[int], columns: list[Column], rows: Rows) -> tuple
         for row in set(invalid) - skipped.keys():
             # Skipping the row would keep its outdated values in service.
             values[row] = None
-            problems[f"were written with a null for {column.name} because the value {cause}"] += 1
+            problems[f"written with a null for {column.name} because the value {cause}"] += 1
         sizes.append(_sizes(column.kind, values) if invalid else of_column)
     for row, of_row in enumerate(zip(*filter(None, sizes), strict=True)):
         if sum(of_row) > _ROW_BYTES_MAX:
             skipped.setdefault(row, "their values total more than 1.75 MiB")
-    problems.update(f"were not written because {cause}" for cause in skipped.values())
+    problems.update(f"skipped because {cause}" for cause in skipped.values())
     return set(skipped), problems
 
 
