@@ -47,6 +47,28 @@ def view_of(client, group, *features):
     return client.view(f"p/{name}@1")
 
 
+def test_apply_rebuilds_once_that_and_the_change_to_a_model_are_accepted(client, define):
+    group, view = define(FIELDS, aggregates=[COUNT], event_time="at", history=True)
+    group.write(events(1, 2, 20))
+    [counted] = view.get([1], max_age=0).to_dict()["events"]
+    names = {"project": "p", "entities": [group.entity]}
+    client.apply(
+        stoa.FeatureView("ranked", features=[stoa.ViewFeature(group.name, "events")], models=["ranker@7"], **names)
+    )
+    changed = definition_of(group, aggregates=[SUM, replace(COUNT, filter="amount < -1")])
+    added = stoa.FeatureView("summed", features=[stoa.ViewFeature(group.name, "spend")], **names)
+    Path("new.yaml").write_text("\n---\n".join(map(stoa.definitions.to_yaml, [changed, added])))
+
+    plan = command(client, "plan", "new.yaml")
+    assert "+ view p/summed@1" in plan and "! changes events, an input of model ranker@7 (view p/ranked@1)" in plan
+    assert "ranker@7" in command(client, "rebuild", group.name, "-f", "new.yaml", status=1)
+    refusal = command(client, "apply", "new.yaml", "--accept", "rebuild", status=1)
+    assert view.get([1], max_age=0).to_dict()["events"] == [counted] != [0]
+    command(client, "apply", "new.yaml", "--accept", refusal.split()[-1])
+    assert client.view("p/ranked@1").get([1], max_age=0).to_dict()["events"] == [0]
+    command(client, "plan", "new.yaml", "--check")
+
+
 @pytest.mark.full
 def test_an_aggregate_and_an_event_id_are_added_and_rolled_back(client, define):
     group, view = define(FIELDS, aggregates=[COUNT], event_time="at", history=True)
@@ -57,7 +79,7 @@ def test_an_aggregate_and_an_event_id_are_added_and_rolled_back(client, define):
     assert train(view, before, name=name) == [3]
     changes = {"aggregates": [SUM, COUNT], "event_id": stoa.EventId(["item"], limit=1)}
     with pytest.raises(Conflict, match=f"stoa rebuild {group.name} -f FILE"):
-        client.plan(definition_of(group, **changes))
+        client.apply(definition_of(group, **changes))
     assert "from 5 distinct events" in rebuild(client, group, **changes)
     assert not client.plan(definition_of(group, **changes))
     new = view_of(client, group, "spend")
@@ -159,7 +181,6 @@ def test_what_cannot_be_rebuilt_is_refused(client, define):
 def test_widening_a_field_is_refused_with_a_rebuild_that_works(client, define):
     group, view = define(FIELDS | {"amount": "Float32"}, aggregates=[COUNT], event_time="at", history=True)
     group.write(events(1, 2), name="events")
-    with pytest.raises(Conflict, match=f"stoa rebuild {group.name} -f FILE"):
-        client.plan(definition_of(group))
+    assert [one.kind for one in client.plan(definition_of(group)).consequences] == ["rebuild"]
     rebuild(client, group)
     assert not client.plan(definition_of(group)) and read(view) == 2

@@ -78,7 +78,7 @@ impl<T: Transport> Client<T> {
     }
 
     /// What a change would do. It needs the same permissions as the change. `deadline` applies to each request.
-    /// `known` has the hazards to measure if the cluster does not list them.
+    /// The hazards in `known` are measured even if the cluster does not list them.
     pub async fn assess(&self, request: &ReviewRequest, known: Vec<Hazard>, deadline: Duration) -> Assessment {
         self.assess_except(request, known, Accepted::default(), deadline).await
     }
@@ -95,10 +95,12 @@ impl<T: Transport> Client<T> {
         match reviewed.and_then(|answer| Ok((answer.fields.value(HAZARDS)?, answer.message))) {
             Ok((found, review)) => {
                 assessment.review = review;
-                hazards = found.map_or(hazards, |found| found.all);
+                hazards.extend(found.unwrap_or_default().all);
             }
             Err(error) => assessment.failure = Some(error),
         }
+        hazards.sort();
+        hazards.dedup();
         hazards.retain(|hazard| !skipped.contains(hazard.kind()));
         assessment.measurements = Box::pin(self.measure(hazards, deadline)).await;
         assessment

@@ -14,7 +14,7 @@ use stoa_protocol::versions::CATALOG_VERSION;
 
 use crate::fan_out::FanOut;
 use crate::memory::memory_warnings;
-use crate::{Changes, Delete, Loss, REVIEW_DEADLINE, review_changes};
+use crate::{Changes, Delete, Loss, REVIEW_DEADLINE, plan_rebuilds, review_changes};
 
 /// Long enough for a leader election on a busy machine.
 const APPLY_DEADLINE: Duration = Duration::from_secs(30);
@@ -65,13 +65,14 @@ impl Applied {
     }
 }
 
-/// Finds what [`apply`] would change. Fails if the catalog would reject the change.
+/// Finds what [`apply`] would change. Fails if the catalog would reject the change, apart from what awaits a rebuild.
 pub async fn plan(
     client: &Client<impl Transport>,
     wanted: Extended<Vec<Definition>>,
     delete: Delete,
 ) -> anyhow::Result<Planned> {
     let mut changes = Changes::find_extended(client, wanted, delete).await?;
+    Box::pin(plan_rebuilds(client, &mut changes)).await?;
     let assessment = review_changes(client, &mut changes, REVIEW_DEADLINE).await;
     let mut warnings = Vec::new();
     if !changes.is_empty() {
@@ -83,7 +84,7 @@ pub async fn plan(
         changes.fan_outs = Box::pin(FanOut::of_views(client, &changes)).await;
         warnings.extend(changes.fan_outs.iter().filter_map(|(view, fan_out)| fan_out.warning(view)));
     }
-    let consequences = assessment.consequences().cloned().collect();
+    let consequences = changes.consequences().cloned().collect();
     warnings.extend(assessment.review.warnings);
     Ok(Planned { changes, consequences, warnings })
 }

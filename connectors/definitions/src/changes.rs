@@ -6,7 +6,7 @@ use anyhow::bail;
 use stoa_catalog::{append_extensions, write_document};
 use stoa_client::Client;
 use stoa_env::Transport;
-use stoa_protocol::about::{About, DefinitionId, Subject};
+use stoa_protocol::about::{About, DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::{Definition, GroupDefinition};
 use stoa_protocol::change::{ChangeRequest, Precondition};
 use stoa_protocol::consequence::Consequence;
@@ -43,6 +43,8 @@ struct Pair {
     after: Document,
     /// Those that were measured, even if they are harmless.
     consequences: Vec<Consequence>,
+    /// Whether the catalog can take the change only with or after a rebuild.
+    awaits_rebuild: bool,
 }
 
 /// The definitions that are written as one YAML document.
@@ -79,6 +81,7 @@ pub struct Changes {
     pairs: BTreeMap<DefinitionId, Pair>,
     /// In dependency order.
     wanted: Vec<Definition>,
+    rebuilds: Vec<FullName>,
     /// The fan-out of new and changed views. Only a plan determines it.
     pub(crate) fan_outs: BTreeMap<DefinitionId, FanOut>,
 }
@@ -157,7 +160,7 @@ impl Changes {
                 }
             }
         }
-        let found = Self { pairs, wanted, fan_outs: BTreeMap::new() };
+        let found = Self { pairs, wanted, rebuilds: Vec::new(), fan_outs: BTreeMap::new() };
         if delete == Delete::Some {
             found.check_keeps_a_group()?;
         }
@@ -210,6 +213,36 @@ impl Changes {
         }
     }
 
+    /// The feature groups that must be rebuilt first, once [`crate::plan_rebuilds`] has looked for them.
+    pub fn rebuilds(&self) -> &[FullName] {
+        &self.rebuilds
+    }
+
+    /// Defers a feature group, and the definitions that can refer to its new features.
+    pub(crate) fn add_rebuild(&mut self, group: FullName, consequences: Vec<Consequence>) {
+        let is_it = |project: &str, name: &str, version| {
+            (project, name, version) == (&*group.project, &*group.name, group.version)
+        };
+        for pair in self.pairs.values_mut() {
+            pair.awaits_rebuild |= match &pair.after.definition {
+                Some(Definition::Group(of)) => is_it(&of.project, &of.name, of.version),
+                Some(Definition::Grant(of)) => is_it(&of.project, &of.group, of.version),
+                Some(Definition::Source(of)) => of.group == group,
+                other => other
+                    .as_ref()
+                    .and_then(Definition::view)
+                    .is_some_and(|view| view.features.iter().any(|of| is_it(&of.project, &of.group, of.version))),
+            };
+        }
+        self.set_consequences(consequences.iter());
+        self.rebuilds.push(group);
+    }
+
+    /// What the changes destroy or break, as far as they have been assessed.
+    pub fn consequences(&self) -> impl Iterator<Item = &Consequence> {
+        self.pairs.values().flat_map(Pair::harms)
+    }
+
     /// The hazards that show in the definitions themselves. The cluster can find more.
     pub(crate) fn hazards(&self) -> Vec<Hazard> {
         let mut hazards = Vec::new();
@@ -255,7 +288,7 @@ impl Changes {
     /// Builds the change request. Its preconditions make it fail if the affected definitions have changed since the
     /// comparison.
     pub fn request(&self) -> ChangeRequest {
-        let changing = || self.pairs.iter().filter(|(_, pair)| !pair.is_unchanged());
+        let changing = || self.pairs.iter().filter(|(_, pair)| !pair.is_unchanged() && !pair.awaits_rebuild);
         let has_metadata = |subject: &Subject| {
             self.wanted.iter().any(|wanted| matches!(wanted, Definition::About(about) if about.subject == *subject))
         };
@@ -285,6 +318,7 @@ impl Changes {
         let changes = |definition: &&Definition| {
             let pair = &self.pairs[&definition.id().document()];
             match definition {
+                _ if pair.awaits_rebuild => false,
                 // `history: false` must not need cluster version 12.
                 Definition::History(_) => pair.before.history != pair.after.history,
                 Definition::Location(_) => pair.before.location != pair.after.location,
@@ -362,7 +396,10 @@ impl Changes {
 
     /// The sources that read their records differently, and keep their checkpoints.
     pub(crate) fn corrected_sources(&self) -> Vec<&SourceDefinition> {
-        let kept = self.pairs.values().filter(|pair| pair.is_changed() && pair.consequences.is_empty());
+        let kept = self
+            .pairs
+            .values()
+            .filter(|pair| pair.is_changed() && !pair.awaits_rebuild && pair.consequences.is_empty());
         let mapping = |source: &SourceDefinition, options: &Extensions| {
             let mut source = source.clone();
             (source.description, source.dead_letter_topic) = Default::default();

@@ -35,6 +35,7 @@ mod memory;
 mod node;
 mod on_demand;
 mod parse;
+mod rebuilds;
 mod review;
 mod size;
 mod sources;
@@ -54,6 +55,7 @@ pub use memory::memory_warnings;
 pub use parse::{
     DEFINITIONS_BYTES_MAX, DOCUMENTS_MAX, load_definitions, parse_admitted, parse_definitions, parse_extended,
 };
+pub use rebuilds::plan_rebuilds;
 pub use review::{REVIEW_DEADLINE, review_changes};
 pub use size::ParsedSize;
 pub use sources::parse_start;

@@ -43,6 +43,7 @@ pub use definitions::define::CATALOG_ITEMS_MAX_BEFORE_6;
 pub use definitions::pools::assigned_pools;
 pub use definitions::sizes::definition_bytes_max;
 pub use definitions::transaction::TransactionCounts;
+pub use generations::rebuild::needs_rebuild;
 pub use query::search::SearchIndex;
 pub use records::erasure_log::{ErasureLog, ErasureProgress, ErasureRecord, KnownTable};
 pub use records::erasures::{ErasureList, Erasures};

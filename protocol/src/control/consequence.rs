@@ -50,6 +50,10 @@ kinds! {
     UndoWrites = 6, "undo-writes";
     /// Labels see values that were not known at their time.
     LabelLeak = 7, "label-leak";
+    /// Aggregates are computed again, which takes time and memory, and interrupts running loads.
+    Rebuild = 8, "rebuild";
+    /// An input of a model changes its meaning.
+    ChangeModelInputs = 9, "change-model-inputs";
 }
 
 impl FromStr for ConsequenceKind {

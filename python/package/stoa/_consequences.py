@@ -15,6 +15,8 @@ Kind = Literal[
     "delete-training-sets",
     "undo-writes",
     "label-leak",
+    "rebuild",
+    "change-model-inputs",
 ]
 Accept = Kind | Iterable[Kind]
 KINDS: tuple[Kind, ...] = get_args(Kind)

@@ -2,7 +2,7 @@
 //! rows, but cannot be looked up by name.
 
 mod archiving;
-mod rebuild;
+pub(crate) mod rebuild;
 mod switch;
 
 use std::sync::Arc;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use stoa_protocol::about::Subject;
 use stoa_protocol::backup::CatalogEntry;
-use stoa_protocol::catalog::Definition;
+use stoa_protocol::catalog::{Definition, GroupDefinition};
+use stoa_protocol::evolution::evolve;
 use stoa_protocol::key::partition_hash;
 use stoa_protocol::rebuild::Redefinition;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, Wire};
@@ -12,6 +13,12 @@ use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, Wire};
 use crate::definitions::define::rebuild_obstacle;
 use crate::error::{bad_request, reject};
 use crate::state::{Catalog, KnownGroup, KnownSource, subject_of};
+
+/// Whether only a rebuild can change a feature group in this way.
+pub fn needs_rebuild(old: &GroupDefinition, new: &GroupDefinition) -> bool {
+    let changes_type = || old.features.iter().zip(&new.features).any(|(old, new)| old.ty != new.ty);
+    rebuild_obstacle(old, new).is_none() && (evolve(&old.features, &new.features, 0).is_err() || changes_type())
+}
 
 impl Catalog {
     /// Advice for an error message on how to change a feature group's aggregates. Its rows and its definition must

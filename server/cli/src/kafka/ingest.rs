@@ -11,6 +11,7 @@ use serde_json::json;
 use stoa_runtime::cli::Connect;
 
 const PROGRAM: &str = "stoa-ingest";
+const BROKERS_VARIABLE: &str = "STOA_KAFKA_BROKERS";
 const SCHEMA_REGISTRY_VARIABLE: &str = "STOA_SCHEMA_REGISTRY";
 const KAFKA_CONFIG_VARIABLE: &str = "STOA_KAFKA_CONFIG";
 
@@ -78,7 +79,7 @@ impl ReplayCommand {
 #[derive(Debug, Args)]
 pub(crate) struct KafkaOptions {
     /// Kafka brokers, separated by commas. [default: bootstrap.servers in --kafka-config]
-    #[arg(long, env = "STOA_KAFKA_BROKERS", value_name = "HOST:PORT")]
+    #[arg(long, env = BROKERS_VARIABLE, value_name = "HOST:PORT")]
     brokers: Option<String>,
     /// A Confluent-compatible schema registry. [default: schema.registry.url in --kafka-config]
     #[arg(long, env = SCHEMA_REGISTRY_VARIABLE, hide_env_values = true, value_name = "URL")]
@@ -94,6 +95,19 @@ pub(crate) struct KafkaOptions {
 }
 
 impl KafkaOptions {
+    /// For a command that has none of these flags.
+    pub fn from_environment(connect: Connect) -> Self {
+        let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+        let text = |name| variable(name).map(|value| value.to_string_lossy().into_owned());
+        Self {
+            brokers: text(BROKERS_VARIABLE),
+            schema_registry: text(SCHEMA_REGISTRY_VARIABLE),
+            kafka_config: variable(KAFKA_CONFIG_VARIABLE).map(PathBuf::from),
+            properties: Vec::new(),
+            connect,
+        }
+    }
+
     /// The job is defined in `connectors/kafka/src/job.rs`, and is passed in the environment
     /// because it contains secrets.
     pub fn job(&self, command: serde_json::Value) -> anyhow::Result<serde_json::Value> {
@@ -132,14 +146,7 @@ impl KafkaOptions {
 
 /// The process of `stoa ingest --brokers BROKERS --name NAME`. The other Kafka options come from the environment.
 pub(crate) fn worker(connect: Connect, brokers: &str, name: &str) -> anyhow::Result<Command> {
-    let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-    let options = KafkaOptions {
-        brokers: Some(brokers.to_owned()),
-        schema_registry: variable(SCHEMA_REGISTRY_VARIABLE).map(|url| url.to_string_lossy().into_owned()),
-        kafka_config: variable(KAFKA_CONFIG_VARIABLE).map(PathBuf::from),
-        properties: Vec::new(),
-        connect,
-    };
+    let options = KafkaOptions { brokers: Some(brokers.to_owned()), ..KafkaOptions::from_environment(connect) };
     let mut process = options.process(json!({"kind": "run", "sources": [], "name": name}))?;
     process.stdin(Stdio::null());
     Ok(process)

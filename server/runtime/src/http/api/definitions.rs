@@ -11,8 +11,8 @@ use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use stoa_client::{Accepted, AdminError, Assessment, ConsequenceKind, Droppable};
 use stoa_definitions::{
-    Change, Changes, Delete, ParsedSize, REVIEW_DEADLINE, in_order, memory_warnings, parse_admitted, review_changes,
-    write_extended,
+    Change, Changes, Delete, ParsedSize, REVIEW_DEADLINE, in_order, memory_warnings, parse_admitted, plan_rebuilds,
+    review_changes, write_extended,
 };
 use stoa_protocol::ErrorCode;
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
@@ -180,6 +180,7 @@ pub(super) async fn plan(
     payload: RequestBody,
 ) -> Result<Response, Problem> {
     let (mut changes, render) = changes(&caller, query, payload).await?;
+    Box::pin(plan_rebuilds(&caller.client, &mut changes)).await?;
     if !changes.is_empty() {
         caller.client.plan_extended(&changes.request_extended()).await?;
     }
