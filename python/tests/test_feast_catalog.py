@@ -96,13 +96,16 @@ def test_another_type_is_refused_while_a_stoa_view_reads_the_feature(project: Pr
         project.stoa.apply([view("sales", source("sales", {"m": [0]}), {"m": t.Int64})])
 
 
-def test_a_new_version_warns_of_stoa_views_on_the_earlier_one(project: Project) -> None:
+def test_a_new_version_is_refused_while_stoa_views_read_the_earlier_one(project: Project) -> None:
     project.stoa.config.registry.enable_online_feature_view_versioning = True
     project.stoa = FeatureStore(config=project.stoa.config)
     fill(project, t.Int32, 10, 2)
     native = stoa_view(project, f"{project.name}/sales@1", "n")
-    with pytest.warns(UserWarning, match=f"now writes {project.name}/sales@2, but {native.name} reads"):
+    project.stoa.config.online_store.accept = []
+    with pytest.raises(stoa.Conflict, match=f"write {project.name}/sales@2 instead, so {native.name} would keep"):
         fill(project, t.String, "a", 1)
+    project.stoa.config.online_store.accept = ["break-readers"]
+    fill(project, t.String, "a", 1)
 
 
 def test_an_api_key_of_a_closed_project_finds_its_renamed_groups(client: stoa.Client) -> None:

@@ -105,7 +105,7 @@ def _change(
             group, entity = empty_group(config, table, project, _version(config, table)), entity_of(table)
             if other := groups.get(group.full_name):
                 raise _shared(source_of(config.project, table.name), _managers(config, other), other.full_name)
-            _warn_of_earlier_version(group, snapshot)
+            _check_earlier_version(group, snapshot, accept)
             entities[entity.name] = entity
         keys = snapshot.keys(str(group.entity)) or keys_of(table)
         if _view_of(config, group):
@@ -154,10 +154,11 @@ def _shared(own: str, managers: list[str], group: str) -> stoa.Conflict:
     )
 
 
-def _warn_of_earlier_version(group: stoa.FeatureGroup, snapshot: Snapshot) -> None:
+def _check_earlier_version(group: stoa.FeatureGroup, snapshot: Snapshot, accept: Accept) -> None:
     earlier = replace(group, version=group.version - 1).full_name
-    if views := sorted({view for view, _ in snapshot.readers(earlier)}):
-        warnings.warn(f"Feast now writes {group.full_name}, but {', '.join(views)} reads {earlier}", stacklevel=1)
+    views = sorted({view for view, _ in snapshot.readers(earlier)})
+    message = f"Feast would write {group.full_name} instead, so {', '.join(views)} would keep reading old values"
+    require([stoa.Consequence("break-readers", f"group {earlier}", len(views), message)], accept)
 
 
 def _check_keys(table: FeatureView, group: stoa.FeatureGroup, keys: Mapping[str, str]) -> None:
