@@ -12,7 +12,17 @@ export STOA_TEST_PYTHON=$PWD/target/python/bin/python STOA_TEST_HOPSWORKS_PYTHON
 # and `.ci/release rust` the slow ones. The `simulator` job of `.ci/run` samples faults and scenarios, but not
 # federation.
 upgrade_tests=release_upgrades::
-slow_tests=(slow:: a_view_is_loaded_with_keys_of_the_command_line)
+slow_tests=(
+  slow:: a_view_is_loaded_with_keys_of_the_command_line
+  # The fixtures of 4b9ec45 and of the last versions stay. Each later one has the data of those before it.
+  directories_of_version_{9,1,20,22} directories_of_{21f6716,b7a8828}
+  a_mirror_equals_its_source_after_kills three_clusters_share_a_catalog a_promotion_moves_a_project
+  a_lost_home_and_a_lost_member every_kept_backup_restores_its_own_state a_restore_takes_only_what_is_selected
+  partitions_merge_while_they_are_empty each_row_comes_once_through_a_merge a_rolling_restart_fails_no_read
+  a_restarted_survivor_that_was_behind partitions_recover_during_a_move a_project_in_a_pool_has_its_nodes
+  a_leader_whose_disk_hangs an_emptied_node_is_rebuilt_automatically client_certificates_stay_revoked
+  a_damaged_or_missing_file_or_a_wrong_key a_node_that_cannot_read_its_certificate
+)
 # This test needs an idle machine: its split aborts if it pauses writes for over 4 s. `.ci/release kafka` runs it.
 kafka_fault_test=test_faults.py
 

@@ -200,4 +200,4 @@ def test_only_applications_are_readers_and_a_drop_names_them(page: Page, cluster
     enter(page, {"Type": f"lab/{LONG}@1"})
     press(page, "Drop permanently")
     expect(page.locator("dialog .notice")).to_contain_text(f"breaks its recent readers: {who} (")
-    assert cluster.ask("GET", f"/v1/views/lab/{LONG}@1").ok
+    assert cluster.ask("GET", f"/v1/views/lab/{LONG}@1", key).ok

@@ -579,7 +579,7 @@ async fn directories_of_version_25_open_with_an_overflowed_sum() -> anyhow::Resu
         let (read, large) = ("get exact/debts@1 account_id=1 --deadline-ms 20000", 9 * 10_i128.pow(37));
         expect_output(dir, read, 0, &(large + 25).to_string()).await?;
         std::fs::write(dir.join("paid.csv"), format!("account_id,at,amount\n1,2027-01-03T00:00:00Z,-{}\n", large + 1))?;
-        expect_output(dir, "load exact/debts@1 paid.csv", 0, "").await?;
+        expect_output(dir, "load exact/debts@1 paid.csv --no-wait-for-history", 0, "").await?;
         expect_output(dir, read, 0, &(large + 24).to_string()).await
     };
     tokio::time::timeout(4 * LIMIT, opens("version-25", more)).await?

@@ -1,6 +1,7 @@
 //! `stoa rebuild`: finds the definitions that change, and continues in `python/package/stoa/offline/_repair/rebuild.py`.
 
 use std::path::PathBuf;
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -106,9 +107,11 @@ impl RebuildCommand {
             options: KafkaOptions::from_environment(connect.clone()),
         };
         let change = command.redefinition(client, &command.changes(client, wanted).await?).await?;
-        let status = python::command(connect, command.job(&change)?)?.stdout(std::io::stderr()).status()?;
+        let done = python::command(connect, command.job(&change)?)?.stderr(Stdio::inherit()).output()?;
+        // Standard output belongs to `stoa apply`, which may print JSON.
+        String::from_utf8_lossy(&done.stdout).lines().for_each(note);
         ensure!(
-            status.success(),
+            done.status.success(),
             "the definitions were not applied. For other options, run `stoa rebuild {group} -f FILE` first"
         );
         Ok(())
