@@ -62,6 +62,7 @@ class Group:
         return until(f"{self.name} to have {reasons}", matching)["problems"]
 
 
+@pytest.mark.full
 def test_one_recent_or_future_row_does_not_hide_a_stopped_job(cluster, key):
     group = Group(cluster, key, "nightly", freshness="26h")
     group.expect("stale/group", "empty/unused")

@@ -150,6 +150,7 @@ def test_a_request_is_served_at_the_limit_and_refused_past_it(lab, what):
     assert past.status_code in (413, 422) and "limit" in past.json()["detail"], past.text
 
 
+@pytest.mark.full
 def test_a_read_gets_8_mib_of_strings_from_a_node_and_32_mib_with_repeated_keys(lab):
     assert define(lab, "apply", group(name="long", features=features(1, "String"))).ok
     for first in range(0, 130, 65):

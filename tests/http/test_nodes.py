@@ -82,6 +82,7 @@ def test_impossible_requests_are_refused_without_waiting(cluster: Cluster) -> No
     assert output(cluster, "status --wait 90")["map_version"] == version
 
 
+@pytest.mark.full
 def test_cli_drain_and_remove_wait_through_a_pause_and_a_failover(cluster: Cluster) -> None:
     cluster.add(4)
     assert output(cluster, "placement pause") == {"paused": True}
@@ -138,6 +139,7 @@ def test_a_node_is_retired_through_its_own_http_api(cluster: Cluster, page: Page
     assert listed["settled"] and [node["node"] for node in listed["nodes"]] == [2, 3, 4]
 
 
+@pytest.mark.full
 def test_a_dead_node_blocks_stopping_others_until_it_is_replaced(cluster: Cluster) -> None:
     cluster.add(6)
     cluster.add(9)

@@ -5,6 +5,7 @@ import resource
 import socket
 from contextlib import ExitStack
 
+import pytest
 from google.protobuf import json_format
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
@@ -67,6 +68,7 @@ def test_a_trace_leads_from_the_caller_to_the_replica_of_another_node(tmp_path):
     assert {span["traceId"] for span in spans.values()} == {"a" * 32}
 
 
+@pytest.mark.full
 def test_idle_connections_keep_nobody_out_and_slow_senders_are_cut_off(tmp_path):
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))

@@ -17,6 +17,7 @@ pytestmark = pytest.mark.skipif(not (shutil.which("mvn") and shutil.which("javac
 browser, cluster, page = test_console_code.browser, test_console_code.cluster, test_console_code.page
 
 
+@pytest.mark.full
 def test_java_code_reads_with_every_type_of_key_and_input(page: Page, cluster: Cluster, tmp_path: Path) -> None:
     libraries = dependencies(REPOSITORY / "java/pom.xml", tmp_path)
     classpath = f"{build(REPOSITORY / SOURCES, libraries, tmp_path / 'client.jar')}:{libraries}"

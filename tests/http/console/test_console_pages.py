@@ -103,6 +103,7 @@ def test_a_tab_loads_once_and_only_when_it_is_selected(page: Page, key: str) -> 
     expect(page.get_by_label("id", exact=True)).to_have_value("77")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("address", [VIEW, "group/lab/plain@1", "project/lab"])
 def test_a_link_to_a_section_selects_its_tab(page: Page, key: str, address: str) -> None:
     sign_in(page, key)
@@ -159,6 +160,7 @@ def test_an_owner_is_found_among_more_projects_than_a_search_returns(page: Page,
     expect(owner(page)).to_contain_text(MARKUP)
 
 
+@pytest.mark.full
 def test_long_names_fit_the_narrowest_phone(page: Page, key: str) -> None:
     if not AXE.exists():
         pytest.skip("needs `npm ci` in tests/http")

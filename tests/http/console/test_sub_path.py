@@ -115,6 +115,7 @@ def check_links(page: Page, proxy: Proxy, title: str) -> None:
     assert [link for link in links if not urljoin(page.url, link).startswith(f"{proxy.url}/")] == []
 
 
+@pytest.mark.full
 def test_deep_links_forms_snippets_and_tabs_work(page: Page, proxy: Proxy, key: str) -> None:
     sign_in(page, "#/feature/shop/products@1.units_28d", key)
     expect(region(page, "Example read")).to_contain_text(re.compile(r"units_28d\d+present"))
