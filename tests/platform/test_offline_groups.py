@@ -333,3 +333,21 @@ def test_reads_resume_only_with_every_row_whichever_table_a_refill_names(cluster
     cluster.archiver()
     scores.history.refill("link", progress=False)
     cluster.reads(NAME, {1: 10, 2: 20})
+
+
+def test_a_replacement_that_lacks_a_feature_with_values_is_refused(cluster: Cluster) -> None:
+    features = [{"name": name, "type": "Int64"} for name in ("n", "visits", "unused")]
+    cluster.apply(project("shop"), CUSTOMER, *table("shop/wide", features=features, history=True, online=False))
+    cluster.archiver()
+    wide, old = cluster.client().group("shop/wide@1"), {"customer_id": [1, 2, 3], "at": [ago(60)] * 3, "n": [1, 2, 3]}
+    wide.write(old | {"visits": [4, 5, None]}, progress=False)
+    wide.write(old | {"visits": [7, 8, None]}, replace=True, progress=False)
+    wide.delete({"customer_id": [2]})
+    for rows, options in ((old, {"dry_run": True}), (old | {"visits": [None] * 3}, {"accept": "delete-rows"})):
+        with pytest.raises(stoa.Unaccepted, match="no values for visits, unused, which clears them in 1 rows"):
+            wide.write(rows, replace=True, progress=False, **options)
+    (path := cluster.dir / "one.csv").write_text(f"customer_id,at,n\n1,{ago()},1\n")
+    refused = cluster.run("load", "shop/wide@1", path, "--replace", "--max-shrink", "0.1")
+    assert refused.code == 1 and "--accept delete-rows,clear-features" in refused.output
+    wide.write(old, replace=True, accept="clear-features", progress=False)
+    wide.write(old | {"n": [2, 3, 4]}, replace=True, progress=False)

@@ -1,5 +1,6 @@
 """Counts the keys that a history table has values for."""
 
+from collections.abc import Iterable
 from contextlib import closing
 
 import pyarrow as pa
@@ -7,6 +8,7 @@ import pyarrow as pa
 from .._engines.duckdb import DuckDB, background_memory
 from .._tables.files import DataFile
 from .._tables.pins import may_have_deletes
+from .._tables.schema import FeatureSpec
 from .._tables.segments import Period, Segments, Span
 from .._tables.table import Table
 from .returned_rows import returned_events
@@ -28,6 +30,25 @@ def count_live(table: Table, spans: list[Span] | None = None, files: list[DataFi
         is_last = f"lead(_order) OVER (PARTITION BY {', '.join(keys)} ORDER BY {order}) IS NULL"
         [(count,)] = engine.fetch(f"SELECT count(*) FROM (SELECT 1 FROM {rows} QUALIFY {is_last} AND NOT _deleted)")
     return int(count) + count_returned(table, spans, files)
+
+
+def count_with_values(table: Table, features: Iterable[FeatureSpec]) -> int:
+    """The keys that have had a value for any of the features since their last delete, including expired ones."""
+    spec, segments = table.spec, Segments(table.state)
+    columns = [spec.columns[one.identity].name for one in features if one.identity in spec.columns]
+    selection = Selection([Period(None, None, segments.recoverable())])
+    if not columns or not (files := selection.files(table.files)):
+        return 0
+    with closing(DuckDB(background_memory())) as engine:
+        scan = engine.scan(table, files, [*spec.keys, *spec.span_columns, "_event_time", "_deleted", *columns])
+        has_value = " OR ".join(f"{engine.quote(name)} IS NOT NULL" for name in columns)
+        newest = f"max((_event_time, {segments.write_order()}, _order))"
+        [(count,)] = engine.fetch(f"""
+            SELECT count(*) FROM (
+                SELECT {newest} FILTER ({has_value}) AS _valued, {newest} FILTER (_deleted) AS _removed
+                FROM {selection.rows(engine, scan)} GROUP BY {", ".join(map(engine.quote, spec.keys))}
+            ) WHERE _valued IS NOT NULL AND (_removed IS NULL OR _valued > _removed)""")
+    return int(count)
 
 
 def mean_value_bytes(table: Table, spans: list[Span]) -> int:

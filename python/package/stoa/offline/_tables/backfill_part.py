@@ -41,6 +41,8 @@ class BackfillPart:
     error: StoaError | None = None
     """A failure that a retry of the task would repeat."""
     checks: list[CheckResult] = field(default_factory=list)
+    features: set[int] = field(default_factory=set)
+    """The positions of the features for which some row has a value."""
 
     def count(self, read: WriteReport | BackfillPart) -> None:
         """Accounts for the rows that follow those read so far."""
@@ -135,6 +137,8 @@ class PartWriter:
                 raise _changed(spec)
             rows = rows_of(spec, chunk, "backfill")
             part.rows_added += len(rows)
+            columns = ((at, rows[spec.columns[spec.features[at].identity].name]) for at in chunk[0])
+            part.features.update(at for at, values in columns if values.null_count < len(values))
             if part.rows_added > self._rows_max:
                 raise InvalidInput(f"a partition has more than {self._rows_max:,} rows; repartition the input evenly")
             if not options.get("dry_run"):

@@ -312,6 +312,7 @@ def combined(parts: Iterable[BackfillPart], options: WriteOptions) -> BackfillPa
         total.files += part.files
         total.rows_added += part.rows_added
         total.digest += part.digest
+        total.features |= part.features
     read = _unwritten(total, options)
     message = (
         f"{read.rows_bad} of {read.rows_read} rows are invalid; no rows were written. Fix them or use --on-bad skip"

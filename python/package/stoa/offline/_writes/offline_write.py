@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 
 from ... import _native
 from ..._client import Client
-from ..._consequences import require
+from ..._consequences import kinds_of, require
 from ..._group import Group
 from ..._program import ProcessResult
 from ..._progress import Meter
@@ -23,7 +23,7 @@ from ..._reports import Consequence, WriteReport
 from ..._terminal import print_text
 from ..._write import WriteOptions, arguments_of, is_direct, options_of, time_of
 from ...errors import BadRows, Conflict, InvalidInput, Unavailable
-from .._queries.live_rows import count_live
+from .._queries.live_rows import count_live, count_with_values
 from .._tables.files import DataFile
 from .._tables.locate import current_tables, is_archiving, statuses_of
 from .._tables.pins import files_of_span, overlaps
@@ -220,7 +220,7 @@ class _Load(Attempt):
             if self._replaces:
                 self._refuse_failed_checks(_unwritten(total, self._options))
                 total.notes += [_SKIPPED_KEYS_NOTE] * bool(total.rows_bad and not self._dry_run)
-                self._check_shrink(total)
+                require([*self._cleared(total), *self._shrink(total)], self._options.get("accept"))
             elif self._may_tie(total):
                 total.notes.append(_TIES_NOTE)
             if total.rows_added or self._replaces:
@@ -310,15 +310,27 @@ class _Load(Attempt):
         has_new_load = any(one.at_us and one.block not in self._target.earlier_loads for one in state.backfills)
         return has_new_load or (last_change_us(state), state.order) != (self._began_after_us, self._began_after_order)
 
-    def _check_shrink(self, total: BackfillPart) -> None:
+    def _cleared(self, total: BackfillPart) -> list[Consequence]:
+        """As `check_features` in connectors/load/src/consequences.rs. An empty input deletes rows instead."""
+        writable = self.spec.features[: min(self.spec.aggregates, default=None)]
+        absent = [one for one in writable if not one.dropped and one.position not in total.features]
+        if not (absent and total.rows_added) or "clear-features" in kinds_of(self._options.get("accept")):
+            return []
+        rows = count_with_values(self.table, absent)
+        message = (
+            f"the input has no values for {', '.join(one.name for one in absent)}, which clears them in {rows} rows"
+        )
+        return [Consequence("clear-features", f"group {self.spec.name}", rows, message)]
+
+    def _shrink(self, total: BackfillPart) -> list[Consequence]:
         before = count_live(self.table)
         after = total.rows_added if self._dry_run else count_live(self.table, [span_of_block(self._block)], total.files)
-        if before and (shrink := (before - after) / before) > self._target.max_shrink:
-            enough = math.ceil(shrink * 100) / 100
-            message = f"the input replaces {before} live rows with {after} (--max-shrink {enough} allows that)"
-            shrinks = Consequence("delete-rows", f"group {self.spec.name}", before - after, message)
-            require([shrinks], self._options.get("accept"))
         self._target.replaced = {"rows_before": before, "rows_after": after}
+        if not before or (shrink := (before - after) / before) <= self._target.max_shrink:
+            return []
+        enough = math.ceil(shrink * 100) / 100
+        message = f"the input replaces {before} live rows with {after} (--max-shrink {enough} allows that)"
+        return [Consequence("delete-rows", f"group {self.spec.name}", before - after, message)]
 
     def _may_tie(self, total: BackfillPart) -> bool:
         times = [file.bounds.get("_event_time", (START_US, END_US)) for file in total.files]
