@@ -23,6 +23,7 @@ pytestmark = pytest.mark.full
 AT = "timestamp_seconds(1700000000) AS at"
 # Its values differ in every evaluation.
 RANDOM = "xxhash64(reflect('java.util.UUID', 'randomUUID')) AS x"
+SAME_KEYS = ("7", "id"), ("'07'", "string(id)")
 
 
 @pytest.fixture
@@ -92,12 +93,29 @@ def test_columns_that_tasks_could_read_differently_are_refused(define, frame):
 
 def test_duplicate_keys_have_the_same_winner_in_any_order(define, frame, monkeypatch):
     split_into_parts_of(monkeypatch, 500)
-    (first, _), (second, _) = define({"x": "Int64"}), define({"x": "Int64"})
-    rows = frame(1000, "concat(repeat('0', int(id % 3)), id % 100) AS id", "id AS x")
+    (first, _), (second, _) = (define({"x": "Int64"}, event_time="at") for _ in range(2))
+    rows = frame(1000, "concat(repeat('0', int(id % 3)), id % 100) AS id", "id AS x", AT)
     first.write(rows)
-    second.write(rows.repartition(3).sortWithinPartitions("x", ascending=False).select("x", "id"))
+    second.write(rows.repartition(3).sortWithinPartitions("x", ascending=False).select("x", "at", "id"))
     assert stored(first) == stored(second) and len(stored(first)) == 100
-    assert len(set(stored(first, "_event_time").values())) == 1
+
+
+def test_different_rows_of_a_key_are_refused_without_an_event_time(define, frame, monkeypatch):
+    split_into_parts_of(monkeypatch, 500)
+    group, _ = define({"x": "Int16"}, history=True)
+    # The two rows of key 7 are in different Spark partitions.
+    numbers, texts = (frame(1000, f"IF(id = 993, {key}, {rest}) AS id", "id AS x") for key, rest in SAME_KEYS)
+    backfill = partial(group.history.backfill, at=datetime.now(UTC))
+    for load, rows in ((group.write, numbers), (partial(group.write, dry_run=True), texts), (backfill, numbers)):
+        with pytest.raises(stoa.InvalidInput, match="key 7 has different rows"):
+            load(rows)
+    with pytest.raises(stoa.InvalidInput, match="event_time would be ignored"):
+        group.write(frame(3, "id", "1 AS x", "timestamp_seconds(id) AS event_time"))
+    assert not stored(group)
+
+    group.write(frame(1000, "id % 100 AS id", "IF(id = 7, 99999, id % 100) AS x"), on_bad="skip")
+    assert stored(group) == {key: key for key in range(100)}
+    assert len(set(stored(group, "_event_time").values())) == 1
 
 
 def test_events_count_once_under_retried_tasks_and_repeated_jobs(define, frame, monkeypatch):
@@ -169,6 +187,8 @@ def test_an_offline_only_group_is_written_and_replaced(define, frame):
     assert newest() == [1, 1, 1]
     group.write(frame(2, "id", "2 AS x"), replace=True)
     assert newest() == [2, 2, None]
+    with pytest.raises(stoa.Unaccepted, match="no values for x"):
+        group.write(frame(2, "id", "CAST(NULL AS INT) AS x"), replace=True)
 
 
 @pytest.mark.parametrize("more", [{}, {"history": True, "online": False}], ids=["online", "offline-only"])

@@ -22,6 +22,7 @@ from ..errors import InvalidInput
 from . import shuffle
 from .columns import Columns
 from .credentials import Credentials
+from .order import check_order
 from .serverless import explaining_serverless
 from .shuffle import BUCKETS, Checksums, Packer
 from .tasks import collect, task_errors
@@ -76,6 +77,9 @@ def checked_frame(group: Group, frame: Any, options: WriteOptions, meter: Meter)
             check.notes.clear()
         if any(len(check.bad) < check.rows_bad for check in checks):
             header.notes.append(f"only the first {_TASK_BAD_ROWS_MAX} invalid rows of each Spark partition are listed")
+        # Invalid rows are reported first.
+        if options.get("on_bad") == "skip" or not any(check.rows_bad for check in checks):
+            check_order(job.target, token, frame.columns, columns, pieces)
         checks.insert(0, replace(header, rows_read=0, rows_bad=0, bad=[], checks=[]))
         sums = sum((one.checksums for one in summaries), shuffle.checksums([]))
         yield CheckedFrame(pieces, columns.signature(), checks, sums, meter)

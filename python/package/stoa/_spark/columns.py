@@ -67,6 +67,11 @@ class Columns:
         values = [f"{_value(column)} AS {column.sql}" for column in self._used]
         return frame.toDF(*(f"c{at}" for at in range(self._count))).selectExpr(*values, f"{rank} AS rank")
 
+    def exact_keys(self) -> list[int]:
+        """The positions of the key columns in which different values are different keys, unlike "7" and "07"."""
+        exact = (one for one in self._keys if one.spark_type.startswith(_TEXT) == (one.target_type == "String"))
+        return [self._used.index(one) for one in exact if one.spark_type not in ("void", "float", "double")]
+
     def signature(self) -> str:
         return ascii([(column.name, column.spark_type) for column in self._used])
 
