@@ -3,7 +3,8 @@
 use pyo3::prelude::*;
 use stoa_env::RealTransport;
 use stoa_protocol::backup::RestoreSource;
-use stoa_protocol::rebuild::Redefinition;
+use stoa_protocol::generation::GenerationCommand;
+use stoa_protocol::rebuild::{RebuildCommand, Redefinition};
 use stoa_protocol::source_status::SourceStatus;
 use stoa_protocol::{FeatureGroup, Wire};
 use tokio::sync::oneshot;
@@ -48,6 +49,13 @@ impl Rebuild {
         }
         group.check().map_err(invalid)?;
         Ok((self.open(&group), group.to_bytes()))
+    }
+
+    /// The only step for an offline-only feature group.
+    fn redefine(&self, py: Python<'_>) -> PyResult<()> {
+        let Group { group, engine, .. } = self.group.get();
+        let step = (group.definition().id, RebuildCommand::Redefine(self.change.clone()));
+        engine.wait(py, group.client().change_generation(&GenerationCommand::Rebuild(step.into())))?.map_err(of_admin)
     }
 
     /// Returns the generation to fill.

@@ -61,11 +61,18 @@ def buy(cluster, amount):
     cluster.client().group(f"{BUYS}@1").history.flush()
 
 
+def score(cluster, value):
+    """Updates key 1 with a value that only history will have."""
+    cluster.write(SCORES, {1: value})
+    cluster.client().group(f"{SCORES}@1").history.flush()
+
+
 def assert_history_continues(cluster, scores, buys):
     """Needs no command, and no restart of the archiver."""
-    assert cluster.train(SCORES, [(key, ago()) for key in scores], wait=True) == list(scores.values())
-    cluster.reads(BUYS, {1: buys})
     until(lambda: cluster.run("history", "status"), lambda status: not status.code and "takeover" not in status.output)
+    assert cluster.train(SCORES, [(key, ago()) for key in scores], wait=True) == list(scores.values())
+    cluster.reads(SCORES, {key: value or "not_found" for key, value in scores.items()})
+    cluster.reads(BUYS, {1: buys})
     assert cluster.train(BUYS, [(1, ago())], wait=True) == [buys]
 
 
@@ -104,13 +111,12 @@ def test_mistaken_restore(cluster, backups, next_block):
 @pytest.mark.full
 def test_dropped_feature_group(cluster, backups, next_block):
     when = fill_with_history(cluster, backups)
-    cluster.client().group(f"{SCORES}@1").history.flush()
+    score(cluster, 11)
     cluster.must("drop", "view", f"{SCORES}@1", "--yes")
     cluster.must("drop", "group", f"{SCORES}@1", "--yes")
     cluster.must("backup", backups, "--allow-shrink")
     next_block(cluster, when=when)
-    cluster.reads(SCORES, ROWS)
-    assert_history_continues(cluster, ROWS, [1, 1])
+    assert_history_continues(cluster, ROWS | {1: 11}, [1, 1])
 
 
 @pytest.mark.full
@@ -159,13 +165,13 @@ def test_lost_quorum(cluster, backups, next_block):
     when = fill_with_history(cluster, backups, SOURCE | {"group": f"{SCORES}@1"})
     cluster.kill(1)
     buy(cluster, 2)
+    score(cluster, 11)
     cluster.lose(2, 3)
     cluster.launch(bootstrap={"nodes": 0})
     until(lambda: cluster.run("recover", "--lost", "2,3").output, lambda plan: "--yes" in plan)
     next_block(cluster, when=when)
     cluster.write(SCORES, {3: 30})
-    cluster.reads(SCORES, ROWS | {3: 30})
-    assert_history_continues(cluster, ROWS | {3: 30}, [2, 3])
+    assert_history_continues(cluster, ROWS | {1: 11, 3: 30}, [2, 3])
     [source] = json.loads(cluster.run("source", "status", "--json").output)["sources"]
     assert source["state"] == "no_worker"
     cluster.wait_until_healthy()
@@ -176,6 +182,7 @@ def test_lost_quorum(cluster, backups, next_block):
 def test_lost_cluster(cluster, backups, next_block, cluster_id):
     fill_with_history(cluster, backups)
     buy(cluster, 2)
+    score(cluster, 11)
     assert cluster.forget(2).code == 0
     cluster.lose()
     if cluster_id == "new":
@@ -186,24 +193,8 @@ def test_lost_cluster(cluster, backups, next_block, cluster_id):
     if cluster_id == "new":
         # A client belongs to one cluster ID.
         cluster.archiver()
-    cluster.reads(SCORES, {1: 10, 2: "not_found"})
-    assert_history_continues(cluster, {1: 10, 2: None}, [2, 3])
-
-
-@pytest.mark.full
-def test_the_printed_refill_returns_the_writes_since_the_backup(cluster, backups):
-    fill_with_history(cluster, backups, *table("shop/labels", history=True, online=False))
-    cluster.write(SCORES, {1: 11})
-    cluster.client().group(f"{SCORES}@1").history.flush()
-    cluster.lose()
-    cluster.launch(bootstrap={"nodes": 0})
-    output = cluster.until_ok("restore", backups, "--yes", "--continue-history")
-    assert "Take a backup of the new cluster" in output
-    [refill] = re.findall("`stoa (history refill .*)`", output)
-    cluster.reads(SCORES, {1: 10})
-    until(lambda: cluster.run("history", "status"), lambda status: not status.code and "takeover" not in status.output)
-    cluster.must(*refill.split())
-    cluster.reads(SCORES, {1: 11, 2: 20})
+    cluster.reads(SCORES, {2: "not_found"})
+    assert_history_continues(cluster, {1: 11, 2: None}, [2, 3])
 
 
 @pytest.mark.full
@@ -225,14 +216,14 @@ def test_rolled_back_volumes(cluster, backups, next_block):
     cluster.write(SCORES, {2: 21})
     cluster.must("backup", backups)
     buy(cluster, 2)
+    score(cluster, 11)
     assert cluster.forget(4).code == 0
     when = ago()
     cluster.revert_volumes()
     assert cluster.read(SCORES, [4]) == ["not_found"]
     cluster.write(SCORES, {3: 30})
     next_block(cluster, when=when)
-    cluster.reads(SCORES, {1: 10, 2: 21, 3: 30, 4: "not_found"})
-    assert_history_continues(cluster, {1: 10, 2: 21, 3: 30, 4: None}, [2, 3])
+    assert_history_continues(cluster, {1: 11, 2: 21, 3: 30, 4: None}, [2, 3])
 
 
 @pytest.mark.full
@@ -245,6 +236,7 @@ def test_drill_or_staging_copy(cluster, testbed, backups, next_block):
     copy.reads(SCORES, ROWS)
     copy.write(BUYS, {1: 100})
     assert copy.archive().code == 0
+    assert "takeover" not in copy.run("health").output
     buy(cluster, 2)
     assert_history_continues(cluster, ROWS, [2, 3])
 

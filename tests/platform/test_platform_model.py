@@ -84,6 +84,10 @@ REGRESSIONS = {
         "events history rebuilds",
         f"purchase:http:all train_aggregates rebuild:home:restore train:{GROUP}",
     ),
+    "archived_values_after_a_confirmed_restore": (
+        "history rebuilds",
+        f"write:{GROUP}:all backup:home write:{GROUP}:even delete:{GROUP}:1 rebuild:home:restore train:{GROUP}",
+    ),
     "plain_restores_into_clusters_that_form_by_themselves": (
         "access erasure events history rebuilds",
         "forget:1 rotate_key:crm purchase:http:all train_aggregates rebuild:home:formed rebuild:ranking:forming",

@@ -49,6 +49,24 @@ def finish(cluster):
     until(lambda: not any(one["takeover"] for one in connection.histories()))
 
 
+def problems(cluster, reason):
+    """The feature groups that data health reports."""
+    found = json.loads(cluster.run("health", "--json").output)["problems"]
+    return sorted(one["subject"].split()[-1].removesuffix("@1") for one in found if one["reason"] == reason)
+
+
+def lose_after_backup(cluster, backups, change=None):
+    """The backup has the value 1, and history also has 2, or what `change` does."""
+    cluster.apply(project("shop"), *TABLES)
+    write(cluster, 1)
+    cluster.write(SCORES, {2: 1})
+    archive(cluster)
+    cluster.must("backup", backups)
+    change() if change else write(cluster, 2)
+    archive(cluster)
+    cluster.lose()
+
+
 def source(name, group):
     return {"kind": "source", "project": "shop", "name": name, "group": f"{group}@1", "topic": name, "format": "json"}
 
@@ -172,6 +190,105 @@ def test_a_confirmation_covers_neither_an_older_gap_nor_a_later_one(cluster, bac
     assert cluster.read(BUYS, [1]) == [[1, 1]]
 
 
+@pytest.mark.parametrize("cluster_id", ["same", pytest.param("other", marks=pytest.mark.full)])
+def test_health_fails_until_a_takeover_is_decided_and_has_refilled(cluster, backups, cluster_id):
+    def change():
+        write(cluster, 2)
+        scores = cluster.client().group(f"{SCORES}@1")
+        scores.delete({"customer_id": [2]})
+        scores.history.backfill([{"customer_id": 3, "at": ago(), "n": 3}], progress=False)
+
+    lose_after_backup(cluster, backups, change)
+    cluster.id = cluster.id if cluster_id == "same" else cluster.id[::-1]
+    cluster.up()
+    assert "stoa history takeover --confirm" in cluster.must("restore", backups, "--yes")
+    archive(cluster)
+    for name in GROUPS:
+        cluster.must("history", "gaps", f"{name}@1", "--accept")
+    assert problems(cluster, "takeover") == [BUYS, SCORES] and cluster.read(SCORES, [1, 2]) == [1, 1]
+
+    cluster.must("history", "takeover", f"{BUYS}@1", "--decline")
+    assert f"refill {SCORES}@1" in cluster.must("history", "takeover", "--confirm")
+    until(lambda: problems(cluster, "takeover"), lambda found: found == [SCORES])
+    cluster.archiver()
+    until(lambda: cluster.run("health"), lambda health: health.code == 0)
+    assert cluster.read(SCORES, [1, 2, 3]) == [2, "not_found", "not_found"] and cluster.read(BUYS, [1]) == [[1, 1]]
+    assert cluster.run("history", "takeover", "--confirm").code == 1
+
+
+@pytest.mark.full
+def test_a_refill_does_not_undo_a_deliberate_restore(cluster, backups):
+    lose_after_backup(cluster, backups)
+    cluster.up()
+    cluster.must("restore", backups, "--yes", "--continue-history")
+    back = "restore", backups, "--group", f"{SCORES}@1", "--continue-history"
+    cluster.must(*back, "--overwrite")
+    assert "was not refilled" in archive(cluster) and cluster.read(SCORES, [1]) == [1]
+
+    cluster.must("backup", backups)
+    cluster.write(SCORES, {1: 666})
+    cluster.must(*back, "--overwrite")
+    cluster.must(*back, "--merge")
+    archive(cluster)
+    assert cluster.read(SCORES, [1]) == [1] and not problems(cluster, "takeover")
+
+
+@pytest.mark.full
+def test_a_merge_into_an_intact_cluster_needs_no_decision(cluster, backups):
+    cluster.apply(project("shop"), *TABLES)
+    write(cluster, 1)
+    cluster.archiver()
+    cluster.until_ok("history", "status")
+    cluster.must("backup", backups)
+    assert "takeover" not in cluster.must("restore", backups, "--merge")
+    assert not problems(cluster, "takeover")
+
+
+@pytest.mark.full
+def test_health_reports_a_lost_replacement_until_it_is_repeated(cluster, backups):
+    times = []
+
+    def replace():
+        rows = [{"customer_id": 1, "at": ago(), "n": 2}]
+        cluster.client().group(f"{SCORES}@1").write(rows, replace=True, progress=False)
+        times.append(ago())
+
+    lose_after_backup(cluster, backups, replace)
+    cluster.up()
+    cluster.must("restore", backups, "--yes", "--continue-history")
+    cluster.archiver()
+    until(lambda: problems(cluster, "refill"), lambda found: found == [SCORES])
+    assert cluster.read(SCORES, [1, 2]) == [2, 1]
+    cluster.must("rollback", f"{SCORES}@1", "--to", times[0], "--yes")
+    assert cluster.read(SCORES, [1, 2]) == [2, "not_found"]
+    until(lambda: not problems(cluster, "refill"))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("cluster_id", ["same", "other"])
+@pytest.mark.parametrize("confirmation", ["early", "late"])
+def test_a_takeover_does_not_start_a_table_in_another_destination(cluster, backups, cluster_id, confirmation):
+    lose_after_backup(cluster, backups)
+    cluster.id = cluster.id if cluster_id == "same" else cluster.id[::-1]
+    old = Path(cluster.history).rename(f"{cluster.history}-old")
+    table = Path(cluster.history, f"{SCORES}_v1")
+    cluster.up()
+    cluster.must("restore", backups, "--yes", *["--continue-history"] * (confirmation == "early"))
+    if confirmation == "late":
+        archive(cluster)
+        cluster.must("history", "takeover", "--confirm")
+    code, output = cluster.archive()
+    assert code == 1 and f"stoa history takeover {SCORES}@1 --decline" in output
+    assert table.exists() == (confirmation == "late") and problems(cluster, "takeover") == [BUYS, SCORES]
+
+    cluster.must("history", "takeover", f"{BUYS}@1", "--decline")
+    if confirmation == "late":
+        table.rename(f"{table}.2")
+    shutil.copytree(old / f"{SCORES}_v1", table)
+    archive(cluster)
+    assert cluster.read(SCORES, [1]) == [2] and cluster.read(BUYS, [1]) == [[1, 1]]
+
+
 @pytest.mark.full
 def test_aggregates_that_are_newer_than_their_history_are_kept(cluster, backups):
     cluster.apply(project("shop"), *TABLES)
@@ -277,14 +394,16 @@ def test_a_forced_promotion_continues_the_history_if_that_is_confirmed(federatio
         home.must(*promote, "--yes")
         assert "has a gap" in home.train(SCORES, [(1, ago())], wait=True)
         assert files(member) == untouched and home.read(BUYS, [1]) == [[1, 1]]
-        return
-    if confirmation == "prompt":
+        assert problems(home, "takeover") == [BUYS, SCORES]
+        code, plan = home.run("history", "takeover", "--confirm")
+    elif confirmation == "prompt":
         code, plan = converse(home, promote, ("to continue", "home"))
     else:
         code, plan = home.run(*promote, "--yes", confirmation)
-    assert code == 0 and "take over the history tables of cluster ranking" in plan
-    assert home.train(SCORES, [(1, before)], wait=True) == [1]
+    assert code == 0 and "take over the history tables of cluster" in plan
     finish(home)
+    assert home.train(SCORES, [(1, before)], wait=True) == [1]
+    assert home.read(SCORES, [1]) == [2]
     assert home.read(BUYS, [1]) == home.train(BUYS, [(1, ago())], wait=True) == [[2, 3]]
 
 

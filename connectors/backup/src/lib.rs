@@ -32,7 +32,7 @@ pub use progress::{Phase, Progress, Silent};
 pub use repository::{Listed, Repository};
 pub use restore::{
     AccessReport, Action, GroupOutcome, InPlace, OnExisting, PlannedTakeover, Replay, RestoreOptions, RestoreReport,
-    Selection, SourceOutcome, confirm_takeovers, has_version, restore,
+    Selection, SourceOutcome, TakeoverDecision, decide_takeovers, has_version, restore,
 };
 pub use retention::{Pruned, Retention};
 

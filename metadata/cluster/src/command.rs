@@ -20,6 +20,7 @@ use stoa_protocol::placement::LifecycleRequest;
 use stoa_protocol::rebuild::RebuildCommand;
 use stoa_protocol::repartition::RepartitionReport;
 use stoa_protocol::requirements::{version_of, version_of_id};
+use stoa_protocol::restore_step::RestoreStep;
 use stoa_protocol::revocation::{Effect, Revocations};
 use stoa_protocol::revoked_certificates::RevokedList;
 use stoa_protocol::source_status::SourceControl;
@@ -253,14 +254,21 @@ impl MetadataCommand {
             Self::Generation((GenerationCommand::Switch(activation), _)) => {
                 activation.extensions.values().map(Extensions::version).fold(GENERATIONS_VERSION, u32::max)
             }
-            Self::Generation((GenerationCommand::Rebuild(step), _)) => match &step.1 {
-                RebuildCommand::Stage((_, change)) => {
-                    let extensions = change.extensions.values().map(Extensions::version);
-                    change.definitions.iter().map(version_of).chain(extensions).fold(STREAMS_VERSION, u32::max)
+            Self::Generation((GenerationCommand::Rebuild(step), _)) => {
+                let (change, least) = match &step.1 {
+                    RebuildCommand::Stage((_, change)) => (change, STREAMS_VERSION),
+                    RebuildCommand::Redefine(change) => (change, stoa_protocol::versions::OFFLINE_REBUILD_VERSION),
+                    _ => return STREAMS_VERSION,
+                };
+                let extensions = change.extensions.values().map(Extensions::version);
+                change.definitions.iter().map(version_of).chain(extensions).fold(least, u32::max)
+            }
+            Self::Generation((GenerationCommand::Restore(step), _)) => match **step {
+                RestoreStep::OfferTakeovers(_) | RestoreStep::DeclineTakeovers(_) => {
+                    stoa_protocol::versions::UNDECIDED_TAKEOVERS_VERSION
                 }
-                _ => STREAMS_VERSION,
+                _ => stoa_protocol::versions::RECOVERY_VERSION,
             },
-            Self::Generation((GenerationCommand::Restore(_), _)) => stoa_protocol::versions::RECOVERY_VERSION,
             Self::Generation((GenerationCommand::StageLoad(_), _)) => stoa_protocol::versions::LOADS_VERSION,
             Self::Generation((GenerationCommand::Stage((_, fill)) | GenerationCommand::Describe((_, fill)), _))
                 if fill.cause.is_load() =>

@@ -3,6 +3,7 @@
 use stoa_protocol::backup::RestoreSource;
 use stoa_protocol::change_position::ChangePosition;
 use stoa_protocol::generation::{Activation, Cause, Fill};
+use stoa_protocol::offline::{EMPTY_INPUT, Unserved};
 use stoa_protocol::rebuild::{Handover, PAUSE_MARGIN_US, PAUSE_US_MAX, RebuildCommand, RebuildStep, Redefinition};
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
@@ -51,8 +52,13 @@ impl ClusterMetadata {
     }
 
     pub(crate) fn apply_rebuild(&mut self, (id, command): &RebuildStep, now_us: i64) -> Result<(), ErrorBody> {
-        if let RebuildCommand::Stage((input, change)) = command {
-            return self.stage_rebuild(*id, Fill::new(Cause::Rebuild, *input, now_us), change);
+        match command {
+            RebuildCommand::Stage((input, change)) => {
+                self.check_served(*id)?;
+                return self.stage_rebuild(*id, Fill::new(Cause::Rebuild, *input, now_us), change);
+            }
+            RebuildCommand::Redefine(change) => return self.redefine_offline(*id, change, now_us),
+            _ => {}
         }
         let found = self.rebuild(*id).zip(self.catalog.generations(*id)).filter(|_| !self.catalog.is_retired(*id));
         let Some((rebuild, generations)) = found else {
@@ -114,12 +120,24 @@ impl ClusterMetadata {
         self.fields.set(REBUILDS, (!all.is_empty()).then_some(&Rebuilds { all }));
     }
 
+    /// To an archiver, this looks like the switch that emptied the feature group, so its history keeps every row.
+    fn redefine_offline(&mut self, id: FeatureGroupId, change: &Redefinition, now_us: i64) -> Result<(), ErrorBody> {
+        let current = self.catalog.group(id).map(|known| known.group.clone());
+        let Some(current) = current.filter(|group| self.unserved(group) == Some(Unserved::Offline)) else {
+            return reject(ErrorCode::Conflict, "the feature group has changed or gone online; run the rebuild again");
+        };
+        self.stage_rebuild(id, Fill::new(Cause::Rebuild, EMPTY_INPUT, now_us), change)?;
+        let (before, empty) = (self.clone(), self.catalog.successor(id).expect("it was staged").id);
+        self.switch_to_rebuilt(empty, None, now_us)?;
+        self.loads.move_tables(&current, empty);
+        self.continue_sources(&before, empty, now_us)
+    }
+
     fn stage_rebuild(&mut self, id: FeatureGroupId, mut fill: Fill, change: &Redefinition) -> Result<(), ErrorBody> {
         let Some(current) = self.catalog.group(id) else {
             return reject(ErrorCode::NotFound, "the feature group was replaced or dropped; run the rebuild again");
         };
         self.check_not_restoring(id)?;
-        self.check_served(id)?;
         let (entry, mut sources) = (self.catalog.rebuild_entry(current, change)?, change.clone());
         sources.definitions.retain(|one| matches!(one, stoa_protocol::catalog::Definition::Source(_)));
         fill.started_us = fill.data_as_of_us;

@@ -15,6 +15,7 @@ use crate::{ClusterMetadata, reject};
 pub(crate) const TAKEOVERS: Tag<HistoryTakeovers> = Tag::new(170);
 pub(crate) const PAUSED_SOURCES: Tag<PausedSources> = Tag::new(171);
 pub(crate) const SKIPPED_REBUILDS: Tag<SkippedRebuilds> = Tag::new(172);
+pub(crate) const UNDECIDED_TAKEOVERS: Tag<HistoryTakeovers> = Tag::new(173);
 
 #[derive(Default)]
 pub(crate) struct PausedSources {
@@ -34,7 +35,12 @@ impl ClusterMetadata {
         self.fields.value(TAKEOVERS).ok().flatten().unwrap_or_default()
     }
 
-    /// The generations whose aggregates lack events that a recovery has lost, because the takeover could not rebuild
+    /// The takeovers that a recovery has offered, and nobody has confirmed or declined. Each call decodes them.
+    pub fn undecided_takeovers(&self) -> HistoryTakeovers {
+        self.fields.value(UNDECIDED_TAKEOVERS).ok().flatten().unwrap_or_default()
+    }
+
+    /// The generations that lack writes which a recovery has lost, because the takeover could not rebuild or refill
     /// them. Each comes with the time of that attempt. Each call decodes them.
     pub fn skipped_rebuilds(&self) -> BTreeMap<FeatureGroupId, i64> {
         self.fields.value(SKIPPED_REBUILDS).ok().flatten().unwrap_or_default().all.into_iter().collect()
@@ -58,12 +64,20 @@ impl ClusterMetadata {
                     takeover.confirmed_us = now_us;
                     all.insert(takeover.group.clone(), takeover);
                 }
-                self.store_takeovers(all.into_values().collect());
+                self.store_takeovers(TAKEOVERS, all.into_values().collect());
+                self.prune_takeovers();
             }
+            RestoreStep::OfferTakeovers(offered) => {
+                let all = self.undecided_takeovers().all.into_iter().chain(offered.all.iter().cloned());
+                let newest = BTreeMap::from_iter(all.map(|of| (of.group.clone(), of)));
+                self.store_takeovers(UNDECIDED_TAKEOVERS, newest.into_values().collect());
+                self.prune_takeovers();
+            }
+            RestoreStep::DeclineTakeovers(declined) => self.decline_takeovers(&BTreeSet::from_iter(&declined.groups)),
             RestoreStep::EndTakeover((group, confirmed_us)) => {
                 let mut takeovers = self.takeovers();
                 takeovers.all.retain(|of| of.group != *group || confirmed_us.is_some_and(|us| us != of.confirmed_us));
-                self.store_takeovers(takeovers);
+                self.store_takeovers(TAKEOVERS, takeovers);
             }
             RestoreStep::SkipRebuild((group, confirmed_us)) => {
                 if self.takeovers().all.iter().any(|of| (&of.group, of.confirmed_us) == (group, *confirmed_us)) {
@@ -86,7 +100,11 @@ impl ClusterMetadata {
 
     /// A takeover ends with its history, so that it never applies to a new feature group with the same name.
     pub(crate) fn prune_takeovers(&mut self) {
-        self.store_takeovers(self.takeovers());
+        let (confirmed, mut undecided) = (self.takeovers(), self.undecided_takeovers());
+        let decided = BTreeSet::from_iter(confirmed.all.iter().map(|of| &of.group));
+        undecided.all.retain(|of| !decided.contains(&of.group));
+        self.store_takeovers(UNDECIDED_TAKEOVERS, undecided);
+        self.store_takeovers(TAKEOVERS, confirmed);
         self.store_skipped_rebuilds(self.skipped_rebuilds());
     }
 
@@ -97,9 +115,22 @@ impl ClusterMetadata {
         forgotten
     }
 
-    fn store_takeovers(&mut self, mut takeovers: HistoryTakeovers) {
+    fn decline_takeovers(&mut self, groups: &BTreeSet<&FullName>) {
+        for (tag, mut takeovers) in [(TAKEOVERS, self.takeovers()), (UNDECIDED_TAKEOVERS, self.undecided_takeovers())] {
+            takeovers.all.retain(|of| !groups.contains(&of.group));
+            self.store_takeovers(tag, takeovers);
+        }
+        // A skipped rebuild ends by itself, when the lost events have left their windows.
+        let ids = BTreeSet::from_iter(groups.iter().filter_map(|name| self.group_id(name)));
+        let has_aggregates = |id| self.catalog.group(id).is_some_and(|known| known.group.has_aggregates());
+        let mut skipped = self.skipped_rebuilds();
+        skipped.retain(|id, _| !ids.contains(id) || has_aggregates(*id));
+        self.store_skipped_rebuilds(skipped);
+    }
+
+    fn store_takeovers(&mut self, tag: Tag<HistoryTakeovers>, mut takeovers: HistoryTakeovers) {
         takeovers.all.retain(|of| self.group_id(&of.group).is_some_and(|id| self.catalog.history(id).is_some()));
-        self.fields.set(TAKEOVERS, (!takeovers.all.is_empty()).then_some(&takeovers));
+        self.fields.set(tag, (!takeovers.all.is_empty()).then_some(&takeovers));
     }
 
     /// A previous generation keeps its entry, because a rollback brings its aggregates back.
@@ -155,7 +186,7 @@ mod tests {
     use stoa_protocol::restore_step::HistoryTakeover;
     use stoa_protocol::source::StartPosition;
     use stoa_protocol::source_status::{Checkpoint, SourceControl};
-    use stoa_protocol::versions::RECOVERY_VERSION;
+    use stoa_protocol::versions::{RECOVERY_VERSION, UNDECIDED_TAKEOVERS_VERSION};
     use stoa_protocol::{ClusterId, Wire};
 
     use super::*;
@@ -211,6 +242,38 @@ mod tests {
             let mut state = paused(true, false);
             state.apply(&command).unwrap();
             assert_eq!(resume(state), (true, 17));
+        }
+    }
+
+    #[test]
+    fn an_offered_takeover_stays_until_it_is_confirmed_or_declined() {
+        let takeovers = HistoryTakeovers::from_iter([HistoryTakeover::new(name(), ClusterId(7), 1)]);
+        let offer = step(RestoreStep::OfferTakeovers(takeovers.clone()), 9);
+        let confirm = step(RestoreStep::ConfirmTakeovers(takeovers), 9);
+        let decline = step(RestoreStep::DeclineTakeovers([name()].into_iter().collect()), 9);
+        let end = step(RestoreStep::EndTakeover((name(), None)), 9);
+        let skip = step(RestoreStep::SkipRebuild((name(), 9)), 9);
+        let cluster_version = UNDECIDED_TAKEOVERS_VERSION;
+        assert_eq!([offer.version(), decline.version()], [cluster_version; 2]);
+        let mut state = ClusterMetadata { cluster_version, ..with_source(StartPosition::Latest) };
+        let history = Definition::History(HistoryDefinition { group: name(), setting: HistorySetting::On });
+        state.apply(&MetadataCommand::Define(Definitions { definitions: vec![history] })).unwrap();
+        for (command, expected) in [
+            (&offer, [1, 0, 0]),
+            (&end, [1, 0, 0]),
+            (&decline, [0, 0, 0]),
+            (&offer, [1, 0, 0]),
+            (&confirm, [0, 1, 0]),
+            (&offer, [0, 1, 0]),
+            (&decline, [0, 0, 0]),
+            (&confirm, [0, 1, 0]),
+            (&skip, [0, 0, 1]),
+            (&decline, [0, 0, 0]),
+        ] {
+            state.apply(command).unwrap();
+            let (undecided, confirmed) = (state.undecided_takeovers().all.len(), state.takeovers().all.len());
+            assert_eq!([undecided, confirmed, state.skipped_rebuilds().len()], expected, "{command:?}");
+            assert_eq!(ClusterMetadata::from_bytes(&state.to_bytes()).as_ref(), Ok(&state));
         }
     }
 

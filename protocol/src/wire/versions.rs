@@ -84,5 +84,9 @@ pub const TRENDS_VERSION: u32 = 24;
 /// From this cluster version on, the filters of aggregates compare decimals exactly, and a sum can recover from an
 /// overflow.
 pub const EXACT_VERSION: u32 = 25;
+/// From this cluster version on, a recovery records the [takeovers](crate::restore_step) that nobody has decided on.
+pub const UNDECIDED_TAKEOVERS_VERSION: u32 = 25;
+/// From this cluster version on, the aggregates of an offline-only feature group can [change](crate::rebuild).
+pub const OFFLINE_REBUILD_VERSION: u32 = 25;
 /// The lowest and highest cluster version that this release supports.
 pub const SUPPORTED_VERSIONS: (u32, u32) = (FIRST_VERSION, EXACT_VERSION);

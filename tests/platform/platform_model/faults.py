@@ -2,7 +2,7 @@
 
 import shutil
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from functools import partial
 
@@ -103,6 +103,7 @@ def force_promote(world: World, project: str) -> None:
     """The mirror has caught up, so nothing is lost. Nor is a write that the old owner accepts before it is fenced."""
     model, groups = world.model, [group for group in world.model.groups if project_of(group) == project]
     old, new = world.owner(project), world.clusters[other(model.owner[project])]
+    lossy = [name for name in groups if name in model.lossy_histories]
     old.kill()
     model.takeovers.append(Takeover(project, now()))
     world.must(new, "federation", "promote", project, "--to", new.name, "--force", "--continue-history", "--yes")
@@ -123,6 +124,8 @@ def force_promote(world: World, project: str) -> None:
     world.apply()
     remedies.rewind_sources(world)
     moved = [name for name in model.histories if project_of(name) == project]
+    for name in lossy:
+        takeovers.check_refill(world, name, None, None)
     model.lossy_histories.update(moved)
     takeovers.finish(world, moved, confirmed=moved)
 
@@ -144,14 +147,17 @@ def save_volumes(world: World, name: str) -> None:
 @action(CLUSTERS, theme="volumes", weight=1.5, when=lambda model, name: name in model.volumes)
 def revert_volumes(world: World, name: str) -> None:
     """Nobody tells Stoa, and nobody repeats a revocation or an erasure. The operator follows the status."""
-    cluster = world.clusters[name]
+    cluster, saved, archived = world.clusters[name], world.model.volumes[name], takeovers.archive(world, name)
     cluster.kill()
     cluster.copy_volumes("saved", "node")
     cluster.launch()
     checks.check_nothing_returned(world, cluster)
-    affected, stayed = _recover(world, name, world.model.volumes[name])
+    affected, stayed = _recover(world, name, saved, {})
     world.confirmed.clear()
-    takeovers.finish(world, affected, stayed & {*takeovers.confirm_by_merge(world, name)})
+    confirmed = takeovers.confirm_by_merge(world, name)
+    for group in filter(world.model.has_history, confirmed):
+        takeovers.check_refill(world, group, archived.get(group) if group in stayed else None, saved.groups.get(group))
+    takeovers.finish(world, affected, stayed & {*confirmed})
 
 
 def _can_rebuild(model: Model, name: str, _: str) -> bool:
@@ -166,7 +172,7 @@ def rebuild(world: World, name: str, method: str) -> None:
     definitions come first, and the backup is merged.
     """
     model, cluster = world.model, world.clusters[name]
-    saved = model.backups[name][-1]
+    saved, archived = model.backups[name][-1], takeovers.archive(world, name)
     cluster.lose()
     model.volumes.pop(name, None)
     if method == "restore":
@@ -198,7 +204,7 @@ def rebuild(world: World, name: str, method: str) -> None:
         for group in world.model.groups_in(name)
         if project_of(group) in model.mirrored and model.has_newer_rows(group, saved.groups.get(group, Group()))
     ]
-    takeovers.finish(world, *_recover(world, name, saved, last_copies))
+    takeovers.finish(world, *_recover(world, name, saved, archived, last_copies))
 
 
 def _repeat_grants(world: World, saved: Snapshot) -> None:
@@ -209,7 +215,9 @@ def _repeat_grants(world: World, saved: Snapshot) -> None:
         world.run(world.home, "apply", world.home.definitions(*missing, *grants))
 
 
-def _recover(world: World, cluster: str, saved: Snapshot, intact: Collection[str] = ()) -> tuple[set[str], set[str]]:
+def _recover(
+    world: World, cluster: str, saved: Snapshot, archived: Mapping[str, Group], intact: Collection[str] = ()
+) -> tuple[set[str], set[str]]:
     """Heals the platform, and checks that it has lost no more than the cluster's changes since the snapshot.
 
     Returns the affected histories, and those of them that are in the snapshot and have stayed in the cluster.
@@ -234,8 +242,12 @@ def _recover(world: World, cluster: str, saved: Snapshot, intact: Collection[str
         # Keys that were created after the snapshot may be gone, and a merge adds none to an existing project.
         world.issue_keys()
     remedies.rewind_sources(world)
-    for name in model.groups:
-        checks.adopt_rows(world, name, outcomes[name], Invariant.SERVED)
+    for name in list(model.groups):
+        if not takeovers.is_confirmed(world, name):
+            checks.adopt_rows(world, name, outcomes[name], Invariant.SERVED)
+        else:
+            has_stayed = {one.owner[project_of(name)] for one in (saved, before, model)} == {cluster}
+            takeovers.check_refill(world, name, archived.get(name) if has_stayed else None, saved.groups.get(name))
     owners = {name: {one.owner[project_of(name)] for one in (saved, before, model)} for name in model.histories}
     affected = {name for name in owners if cluster in owners[name]}
     model.lossy_histories |= affected

@@ -39,10 +39,15 @@ def lose_quorum(world: World, name: str, survivor: str) -> None:
         world.issue_keys()
     remedies.rewind_sources(world)
     affected = [group for group in model.histories if model.owner_of(group) == name]
-    takeovers.finish(world, affected, takeovers.confirm_by_merge(world, name))
+    confirmed = takeovers.confirm_by_merge(world, name)
+    takeovers.finish(world, affected, confirmed)
+    for group in filter(model.has_history, confirmed):
+        if group not in refilled:
+            takeovers.check_refill(world, group, None, None)
     for group in refilled:
         checks.check_history(world, group)
-        world.must(cluster, "history", "refill", f"{group}@1")
+        if group not in confirmed:
+            world.must(cluster, "history", "refill", f"{group}@1")
 
 
 def _write_and_archive(world: World, cluster: str, groups: list[str]) -> None:

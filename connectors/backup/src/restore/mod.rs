@@ -37,7 +37,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub use self::access::AccessReport;
 use self::access::{AccessChanges, AccessPlan};
 use self::erasures::ErasurePlan;
-pub use self::history::{PlannedTakeover, confirm_takeovers};
+pub use self::history::{PlannedTakeover, TakeoverDecision, decide_takeovers};
 use self::later_revocations::LaterRevocations;
 pub use self::plan::Action;
 use self::plan::{Plan, Target};
@@ -92,7 +92,7 @@ pub enum InPlace {
 
 /// Is called with the plan, before anything is written. Returns whether the archiver takes over the histories in it, or
 /// an error that cancels the restore.
-type Confirm<'a> = &'a (dyn Fn(&RestoreReport) -> Result<bool, Error> + Sync);
+type Confirm<'a> = &'a (dyn Fn(&RestoreReport) -> Result<TakeoverDecision, Error> + Sync);
 
 /// How to restore.
 #[derive(Debug, Clone, Default)]
@@ -128,8 +128,8 @@ pub struct RestoreReport {
     pub sources: Vec<SourceOutcome>,
     /// The histories that need a confirmation to continue without further steps.
     pub takeovers: Vec<PlannedTakeover>,
-    /// Whether that confirmation is recorded.
-    pub is_confirmed: bool,
+    /// What is recorded about them. A dry run decides nothing.
+    pub decision: TakeoverDecision,
     /// The changes to access.
     pub access: AccessReport,
     /// Why erasures or revocations may be missing.
@@ -258,7 +258,7 @@ impl Prepared {
             groups,
             sources,
             takeovers: Vec::new(),
-            is_confirmed: false,
+            decision: TakeoverDecision::Undecided,
             access: self.access.report.clone(),
             warnings: erasures.warnings.clone(),
             rows,
@@ -315,7 +315,7 @@ async fn run<T: Transport>(
         return Ok(report);
     }
     repository.progress.pause();
-    let is_confirmed = confirm(&report)? && !report.takeovers.is_empty();
+    let decision = confirm(&report)?;
 
     // First, so that no erased row is restored, and a cluster that is too old for them stays unchanged.
     erasures.apply(client).await?;
@@ -353,14 +353,12 @@ async fn run<T: Transport>(
         client.restore_training_records(&training, DEADLINE).await?;
         sources.release(client).await?;
         latest.access.finish(client).await?;
-        if is_confirmed {
-            confirm_takeovers(client, &report.takeovers).await?;
-        }
+        decide_takeovers(client, &report.takeovers, decision).await?;
         // All at once, so that an interrupted restore has no finished feature group that would count as a conflict.
         client.backup_command(&BackupCommand::FinishRestore(FinishRestore { groups: finished })).await?;
         let mut done = latest.report(manifest, rows.outcomes(), report.tombstones, &erasures);
         done.warnings.extend(lost_hold);
-        Ok(RestoreReport { takeovers: report.takeovers.clone(), is_confirmed, ..done })
+        Ok(RestoreReport { takeovers: report.takeovers.clone(), decision, ..done })
     });
     let written = match prepared.generations {
         Some(_) => {

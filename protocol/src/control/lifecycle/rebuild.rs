@@ -45,8 +45,11 @@ pub enum RebuildCommand {
     Pause(i64),
     /// Makes the sealed generation current. It is refused unless a pause is in effect.
     Switch(Handover),
+    /// The only step for an offline-only feature group, which has no rows to compute. It switches to an empty
+    /// generation with the new definitions, and sources keep their checkpoints. Needs cluster version 25.
+    Redefine(Redefinition),
 }
-crate::wire_enum!(RebuildCommand { 1 => Stage(x), 2 => Pause(x), 3 => Switch(x) });
+crate::wire_enum!(RebuildCommand { 1 => Stage(x), 2 => Pause(x), 3 => Switch(x), 4 => Redefine(x) });
 
 /// A step, and the generation that it applies to.
 pub type RebuildStep = (FeatureGroupId, RebuildCommand);

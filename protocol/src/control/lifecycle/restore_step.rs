@@ -11,6 +11,8 @@ use crate::wire::tagged::Tag;
 
 /// In the response to a `Histories` request: the pending takeovers of the listed histories.
 pub const TAKEOVERS: Tag<HistoryTakeovers> = Tag::new(170);
+/// In the same response: the takeovers that nobody has confirmed or declined.
+pub const UNDECIDED_TAKEOVERS: Tag<HistoryTakeovers> = Tag::new(173);
 /// The metadata leader resumes a [`PausedSource`] once its feature group has had no hold for this long. A running
 /// restore takes its hold again sooner after a failover.
 pub const RESUME_AFTER: Duration = Duration::from_secs(10);
@@ -27,15 +29,20 @@ pub enum RestoreStep {
     PauseSource(PausedSource),
     /// Continues the sources of a feature group whose restore has not finished.
     ResumeSources(FullName),
-    /// Ends the takeover that was confirmed at this time, and records that its aggregates still lack the lost events.
+    /// Ends the takeover that was confirmed at this time, and records that its feature group still lacks lost writes.
     SkipRebuild((FullName, i64)),
+    /// Records takeovers for an operator to decide on, unless one is confirmed. Needs cluster version 25.
+    OfferTakeovers(HistoryTakeovers),
+    /// Removes takeovers, confirmed or not, and the records of skipped refills. Needs cluster version 25.
+    DeclineTakeovers(DeclinedTakeovers),
 }
 crate::wire_enum!(RestoreStep {
     1 => ConfirmTakeovers(x), 2 => EndTakeover(x), 3 => PauseSource(x), 4 => ResumeSources(x), 5 => SkipRebuild(x),
+    6 => OfferTakeovers(x), 7 => DeclineTakeovers(x),
 });
 
 /// An operator's confirmation that the archiver continues a feature group's history table after a recovery, accepts the
-/// gap, and rebuilds its aggregates. Times are microseconds since 1970.
+/// gap, and brings back the lost writes. Times are microseconds since 1970.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HistoryTakeover {
@@ -73,6 +80,21 @@ crate::wire_struct!(HistoryTakeovers { all: list });
 impl FromIterator<HistoryTakeover> for HistoryTakeovers {
     fn from_iter<I: IntoIterator<Item = HistoryTakeover>>(all: I) -> Self {
         Self { all: Vec::from_iter(all) }
+    }
+}
+
+/// The feature groups that keep their recovered rows as they are.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeclinedTakeovers {
+    /// In no particular order.
+    pub groups: Vec<FullName>,
+}
+crate::wire_struct!(DeclinedTakeovers { groups: list });
+
+impl FromIterator<FullName> for DeclinedTakeovers {
+    fn from_iter<I: IntoIterator<Item = FullName>>(groups: I) -> Self {
+        Self { groups: Vec::from_iter(groups) }
     }
 }
 

@@ -16,6 +16,10 @@ pub(crate) fn describe(groups: &[(&FullName, bool)], cluster: &str, gap: &str) -
         format!("  take over the history tables of cluster {cluster} for {all}"),
         format!("  accept their gap {gap}, so that training sets work again"),
     ];
+    let values = list(groups.iter().filter(|(_, has)| !has).map(|(name, _)| name.to_string()).collect());
+    if !values.is_empty() {
+        lines.push(format!("  refill {values}, if history has newer values to serve"));
+    }
     let aggregates = list(groups.iter().filter(|(_, has)| *has).map(|(name, _)| name.to_string()).collect());
     if !aggregates.is_empty() {
         lines.push(format!("  rebuild the aggregates of {aggregates}, if history has events that they lack"));

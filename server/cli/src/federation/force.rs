@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::Args;
-use stoa_backup::PlannedTakeover;
+use stoa_backup::{PlannedTakeover, TakeoverDecision, decide_takeovers};
 use stoa_client::{AdminError, Client};
 use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_protocol::ClusterId;
@@ -36,8 +36,8 @@ pub(super) struct ForceOptions {
     /// Do not ask. Otherwise --force changes nothing unless you confirm it in a terminal.
     #[arg(long)]
     pub yes: bool,
-    /// With --yes, also confirm that the archiver takes over the history tables, accepts their gap and rebuilds
-    /// aggregates. The confirmation in a terminal includes this.
+    /// With --yes, also confirm that the archiver takes over the history tables, accepts their gap, and brings
+    /// back the writes that they have. The confirmation in a terminal includes this.
     #[arg(long, requires = "force", conflicts_with = "restart_history")]
     continue_history: bool,
 }
@@ -78,24 +78,29 @@ impl ForceOptions {
                 status.home
             );
         }
+        let decision = match tables {
+            Tables::Restart => TakeoverDecision::Declined,
+            // Scripts passed --yes before it could mean more than the promotion.
+            Tables::Continue if self.yes && !self.continue_history => TakeoverDecision::Undecided,
+            Tables::Continue => TakeoverDecision::Confirmed,
+        };
         let highest = highest_term(client, &status, &known).await;
         if location.definition.cluster != to || location.promotion.is_some() || highest > term {
             let old = status.clusters.iter().find(|cluster| cluster.name == location.definition.cluster);
-            // Scripts passed --yes before it could mean more than the promotion.
-            let is_wanted = tables == Tables::Continue && (self.continue_history || !self.yes);
-            if let Some(old) = old.filter(|old| is_wanted && old.name != to) {
+            if let Some(old) = old.filter(|old| old.name != to) {
                 takeovers = plan_takeovers(&target, project, old.id).await?;
             }
             ensure!(
                 !self.continue_history || supports_takeovers(&target).await,
                 "nothing was changed: --continue-history needs cluster version {RECOVERY_VERSION} in cluster {to}"
             );
-            losses = self.review(client, &target, (&copy, &takeovers), to).await?;
+            let confirmed = if decision == TakeoverDecision::Confirmed { &takeovers[..] } else { &[] };
+            losses = self.review(client, &target, (&copy, confirmed), to).await?;
             // The time orders promotions in clusters that cannot reach each other. An ordinary move adds one.
             term = u64::try_from(target.cluster_time_us().await)?.max(term.max(highest).saturating_add(2));
         }
         let command = FailoverCommand::TakeOver(Takeover::new(project, to, term));
-        promote_with_takeovers(&target, &command, &takeovers).await?;
+        promote_with_takeovers(&target, &command, &takeovers, decision).await?;
         confirm(&target).await;
         if status.name != to {
             client.failover(&command).await?;
@@ -135,8 +140,8 @@ impl ForceOptions {
                     "the {id} gets a gap, and the records of its training sets stay in cluster {old} and its backups"
                 )),
                 Definition::History(_) => losses.push(format!(
-                    "the {id} may start a new table until you adopt the old one, and the records of its training sets \
-                     stay in cluster {old} and its backups"
+                    "the {id} may start a new table without a takeover of the old one, and the records of its training \
+                     sets stay in cluster {old} and its backups"
                 )),
                 _ => {}
             }
@@ -187,6 +192,7 @@ async fn plan_takeovers(
         Some(PlannedTakeover {
             takeover: HistoryTakeover::new(history.group.clone(), old, catalog.now_us),
             has_aggregates,
+            needs_decision: true,
         })
     });
     Ok(planned.collect())
@@ -197,11 +203,14 @@ async fn promote_with_takeovers(
     target: &Client<QuicTransport>,
     command: &FailoverCommand,
     takeovers: &[PlannedTakeover],
+    decision: TakeoverDecision,
 ) -> anyhow::Result<()> {
-    stoa_backup::confirm_takeovers(target, takeovers).await?;
+    decide_takeovers(target, takeovers, decision).await?;
     let promoted = target.failover(command).await;
     // After any other error, the promotion may have happened.
     if let Err(AdminError::Rejected { .. }) = promoted {
+        _ = decide_takeovers(target, takeovers, TakeoverDecision::Declined).await;
+        // A cluster before version 25 has only this step.
         for planned in takeovers {
             _ = target.restore_step(RestoreStep::EndTakeover((planned.takeover.group.clone(), None))).await;
         }

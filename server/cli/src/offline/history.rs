@@ -1,6 +1,7 @@
 //! `stoa history`: shows, reads and repairs the history of feature groups.
 
 pub mod status;
+mod takeover;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -25,12 +26,15 @@ pub enum HistoryCommand {
     UndoBackfill(UndoBackfillCommand),
     /// Write the newest values in a history to the feature group.
     Refill(RefillCommand),
+    /// Decide whether the archiver takes over the history tables after a restore or a forced promotion.
+    Takeover(takeover::TakeoverCommand),
 }
 
 impl HistoryCommand {
     pub fn run(self) -> anyhow::Result<u8> {
         match self {
             Self::Status(command) => block_on(Box::pin(command.run())),
+            Self::Takeover(command) => block_on(Box::pin(command.run())),
             Self::Read(command) => {
                 check_installed("offline/_history_read.py")?;
                 execute(&command.connect, job("history_read", &command)?)

@@ -8,7 +8,7 @@ use clap::Args;
 use serde_json::json;
 use stoa_backup::{
     Action, Error, GroupOutcome, InPlace, OnExisting, PlannedTakeover, Replay, RestoreOptions, RestoreReport,
-    Selection, SourceOutcome, restore,
+    Selection, SourceOutcome, TakeoverDecision, restore,
 };
 use stoa_definitions::ConsequenceJson;
 use stoa_erasure::count;
@@ -32,6 +32,10 @@ const MORE: &str = "Examples:
   stoa restore s3://backups/stoa --group shop/prices@1 --as prices_before
 
 Every file is verified before anything is written. If a restore is interrupted, run the same command again.";
+
+const UNDECIDED: &str = "History may have newer values than the backup, so `stoa health` fails until you decide. For a \
+    staging copy, run `stoa history takeover --decline`. If this cluster replaces the original, run \
+    `stoa history takeover --confirm`. The archiver would then:";
 
 const NOT_MERGED: &str = "skipped for keys that have other aggregates, which cannot be merged (those may lack \
     events of the backup; --overwrite would instead lose the events that the backup lacks)";
@@ -86,10 +90,14 @@ pub struct RestoreCommand {
     /// Do not ask. Empty nodes then form a cluster.
     #[arg(long)]
     yes: bool,
-    /// Let the archiver take over the history tables of the backup's cluster, accept their gap and rebuild aggregates.
-    /// Do not pass it for a copy of a cluster that is still in use.
+    /// Let the archiver take over the history tables of the backup's cluster, accept their gap, and bring back the writes
+    /// that they have. Do not pass it for a copy of a cluster that is still in use.
     #[arg(long)]
     continue_history: bool,
+    /// Decline that takeover and keep the backup's values, as for a staging copy. Without either flag or an answer in a
+    /// terminal, `stoa health` fails until you run `stoa history takeover`.
+    #[arg(long, conflicts_with = "continue_history")]
+    no_continue_history: bool,
     #[command(flatten)]
     accept: AcceptArgs,
     /// Give up the interrupted restore of a feature group, and serve the rows that it has.
@@ -154,7 +162,11 @@ impl RestoreCommand {
             if options.in_place != InPlace::Always {
                 confirm::deletion(plan, self.accept.accepted(), answers)?;
             }
-            Ok(self.continue_history || confirm::takeover(plan, &manifest, answers)?)
+            match (self.continue_history, self.no_continue_history) {
+                (true, _) => Ok(TakeoverDecision::Confirmed),
+                (_, true) => Ok(TakeoverDecision::Declined),
+                _ => confirm::takeover(plan, &manifest, answers),
+            }
         };
         let reached = reach(&self.connect).await?;
         let forms_cluster = matches!(reached, Reached::Empty(_));
@@ -188,7 +200,7 @@ impl RestoreCommand {
                 "groups": report.groups.iter().map(group_json).collect::<Vec<_>>(),
                 "sources": report.sources.iter().map(source_json).collect::<Vec<_>>(),
                 "histories": report.takeovers.iter().map(takeover_json).collect::<Vec<_>>(),
-                "histories_confirmed": report.is_confirmed,
+                "histories_confirmed": report.decision == TakeoverDecision::Confirmed && !report.takeovers.is_empty(),
                 "access_changes": report.access.changes,
                 "access_changes_skipped": report.access.skipped,
                 "consequences": ConsequenceJson::all(&confirm::consequences(&report)),
@@ -235,25 +247,13 @@ impl RestoreCommand {
             print_line(&describe_source(source))?;
         }
         if let Some(steps) = confirm::describe_takeover(&report, &manifest) {
-            let title = match (report.is_confirmed, self.dry_run) {
-                (true, _) => "The archiver will:",
-                (_, true) => "If you confirm it, or pass --continue-history, the archiver will:",
-                _ => {
-                    "This was not confirmed, which is right for a staging copy. If this cluster replaces the original, \
-                     repeat the restore with --merge --continue-history. The archiver would then:"
-                }
+            let title = match report.decision {
+                _ if self.dry_run => Some("If you confirm it, or pass --continue-history, the archiver will:"),
+                TakeoverDecision::Confirmed => Some("The archiver will:"),
+                TakeoverDecision::Declined => None,
+                TakeoverDecision::Undecided => report.takeovers.iter().any(|of| of.needs_decision).then_some(UNDECIDED),
             };
-            print_text(&format!("{title}\n{steps}"))?;
-        }
-        if report.is_confirmed && !self.dry_run {
-            // The restore has succeeded, so a failed lookup only costs needless hints.
-            let unserved = client.unserved_groups(None).await.unwrap_or_default();
-            for PlannedTakeover { takeover, .. } in report.takeovers.iter().filter(|of| !of.has_aggregates) {
-                if !unserved.iter().any(|(group, why)| *group == takeover.group && why.is_offline()) {
-                    let refill = format!("stoa history refill {}", takeover.group);
-                    print_line(&format!("After that, `{refill}` serves the archived writes since the backup."))?;
-                }
-            }
+            title.map_or(Ok(()), |title| print_text(&format!("{title}\n{steps}")))?;
         }
         if forms_cluster {
             print_line("Take a backup of the new cluster, and replace the API keys that are newer than this backup.")?;
@@ -282,7 +282,7 @@ fn new_name(name: &str, old: &FullName) -> anyhow::Result<FullName> {
     Ok(FullName::parse("the new name", &name)?)
 }
 
-fn takeover_json(PlannedTakeover { takeover, has_aggregates }: &PlannedTakeover) -> serde_json::Value {
+fn takeover_json(PlannedTakeover { takeover, has_aggregates, .. }: &PlannedTakeover) -> serde_json::Value {
     json!({"group": takeover.group.to_string(), "cluster": takeover.cluster.to_string(), "aggregates": has_aggregates})
 }
 

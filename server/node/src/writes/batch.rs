@@ -167,9 +167,13 @@ impl Writes {
             None => None,
         };
         let state = self.ctx.state();
-        if is_unstored && !state.catalog.is_offline(group) {
-            // Its refill may already have read the history.
-            return Err(ErrorBody::new(ErrorCode::NotReady, "the feature group has just gone online"));
+        if is_unstored {
+            // If its aggregates have just been redefined, the archiver may already have left this generation.
+            check_not_dropped(&state, group.id)?;
+            if !state.catalog.is_offline(group) {
+                // Its refill may already have read the history.
+                return Err(ErrorBody::new(ErrorCode::NotReady, "the feature group has just gone online"));
+            }
         }
         let divided = Filter::of(&state.erasures, group).and_then(|filter| filter.divide(&batch));
         let partial = if epoch.is_none() && !is_unstored { self.partial_write(&batch) } else { None };

@@ -10,6 +10,7 @@ use stoa_protocol::versions::LOGGING_VERSION;
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId, MapVersion, RowBatch, RowOp};
 
 use super::Writes;
+use crate::access::check_not_dropped;
 use crate::context::lock;
 
 /// An archiver that has fallen behind needs about this long for a commit.
@@ -59,6 +60,7 @@ impl Writes {
         // The writer may have a newer catalog, in which the feature group is online again.
         Box::pin(self.ctx.wait_version(seen_version, timeout / 2)).await?;
         let state = self.ctx.state();
+        check_not_dropped(&state, group.id)?;
         // A load writes to the history table itself when it gets this refusal.
         if mark.is_some() || state.cluster_version < LOGGING_VERSION || state.catalog.group(group.id).is_none() {
             return state.catalog.check_online(group).map(|()| false);

@@ -58,7 +58,7 @@ class Archiver:
         """
         if self._options.once:
             return self._archive() + self._finish_takeovers()
-        finisher = TakeoverFinisher(self._link)
+        finisher = TakeoverFinisher(self._link, self._options.adopt)
         threading.Thread(target=finisher.run, args=(self._active, self.stopping), name="takeovers", daemon=True).start()
         return self._archive()
 
@@ -87,7 +87,7 @@ class Archiver:
         return [one for one in statuses if one["archiver"] == self._options.name and not one["problem"]]
 
     def _finish_takeovers(self) -> list[str]:
-        """For `once`. A rebuild needs a running archiver."""
+        """For `once`. A rebuild or refill needs a running archiver."""
         pending = [one.status for one in self._workers.values() if one.is_complete and one.status.get("takeover")]
         if not pending:
             return []
@@ -95,7 +95,7 @@ class Archiver:
         thread = threading.Thread(target=running._archive, name="archiver", daemon=True)
         thread.start()
         try:
-            finisher = TakeoverFinisher(self._link)
+            finisher = TakeoverFinisher(self._link, self._options.adopt)
             return [f"{one['group']}: {problem}" for one in pending if (problem := finisher.attempt(one))]
         finally:
             running.stopping.set()

@@ -59,6 +59,7 @@ class _Placement:
                 f"take the table back with `{remedy}`"
             )
         self._check_not_elsewhere(unused)
+        self._check_no_takeover(tables, remedy)
         was_retired = any(one["from"] == self._spec.id != one["to"] for one in self._generations.switches)
         switched_us = self._generations.switched_us if was_retired else 0
         state = self._from_creation() or State(
@@ -146,8 +147,10 @@ class _Placement:
         if self._adopts:
             return earlier[-1] if earlier else None
         takeover = self._takeover
-        if not takeover or takeover.generation is None:
+        if not takeover:
             return None
+        if takeover.generation is None:
+            return self._confirmed(earlier) if takeover.lacks_table(table.state, self._generations) else None
         is_continued = segment_of(table.state, takeover.cluster, takeover.generation) is not None
         return None if is_continued else self._confirmed(earlier)
 
@@ -229,3 +232,20 @@ class _Placement:
         if (location := self._status["location"]) and not self._adopts:
             found = "which is missing; restore it" if location == storage.uri else f"so copy that table to {storage}"
             raise Conflict(f"its history is at {location}, {found}, or start a new table with --adopt {self._name}")
+
+    def _check_no_takeover(self, tables: list[Table], adopt: str) -> None:
+        """The operator has asked to continue a table, so its absence means a wrong destination or a missing copy."""
+        takeover = self._takeover
+        # A merge also names the feature groups that its backup lacks, which may be new.
+        if not takeover or self._adopts or (takeover.cluster, takeover.generation) == (self._generations.cluster, None):
+            return
+        missing = f"its takeover needs the table of cluster {takeover.cluster}"
+        decline = f"run `stoa history takeover {self._name} --decline` to start a new table"
+        if tables:
+            raise Conflict(
+                f"{missing}, and {tables[-1].storage} may be another; continue it with `{adopt}`, or {decline}"
+            )
+        raise Conflict(
+            f"{missing}, which is not in {self._destination}; archive to that cluster's destination, copy it here, or "
+            + decline
+        )

@@ -1,4 +1,4 @@
-"""Finishes confirmed takeovers: waits until the table is continued, rebuilds aggregates, and tells the cluster.
+"""Finishes confirmed takeovers: waits until the table is continued, brings back lost writes, and tells the cluster.
 
 Each step can be repeated, so another archiver continues after a crash.
 """
@@ -6,11 +6,16 @@ Each step can be repeated, so another archiver continues after a crash.
 import logging
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import closing
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any
 
+from ... import _native
+from ..._group import Group
 from ..._link import Link
-from ...errors import StoaError
+from ..._progress import Meter
+from ...errors import Conflict, StoaError
 
 if TYPE_CHECKING:
     from .._tables.takeover import Takeover
@@ -26,8 +31,9 @@ log = logging.getLogger("stoa.archive")
 class TakeoverFinisher:
     """Handles one feature group at a time, because a rebuild needs much memory."""
 
-    def __init__(self, link: Link) -> None:
-        self._link = link
+    def __init__(self, link: Link, adopted: Collection[str]) -> None:
+        """The `adopted` feature groups may have started new tables."""
+        self._link, self._adopted = link, adopted
         self._retries: dict[str, tuple[float, float]] = {}
         """By feature group: the time of the next attempt, and the pause before it."""
         self._logged: dict[str, str] = {}
@@ -62,16 +68,35 @@ class TakeoverFinisher:
         return ""
 
     def _finish(self, name: str, takeover: "Takeover") -> None:
-        from .._repair.rebuild_after_loss import RebuildRefused, rebuild_after_loss
+        from .._tables.takeover import RepairRefused
 
         try:
-            if outcome := rebuild_after_loss(self._link, name, takeover):
+            if outcome := self._repair(name, takeover):
                 self._log(name, outcome)
-        except RebuildRefused as error:
+        except RepairRefused as error:
             self._log(name, str(error))
             self._link.connection().skip_rebuild(name, takeover.confirmed_us)
         else:
             self._link.connection().end_takeover(name, takeover.confirmed_us)
+
+    def _repair(self, name: str, takeover: "Takeover") -> str:
+        from .._repair.rebuild_after_loss import rebuild_after_loss
+        from .._repair.refill_after_loss import refill_after_loss
+        from .._repair.rollback import flushed_table
+        from .._tables.generations import Generations
+
+        group = Group(self._link, name, methodcaller("group", name))
+        with closing(Meter(False)) as meter:
+            table = flushed_table(group, meter)
+        if name not in self._adopted and takeover.lacks_table(table.state, Generations(self._link.connection(), name)):
+            raise Conflict(
+                f"{table.storage} does not continue the table of cluster {takeover.cluster}. Stop the archiver, rename "
+                f"it to {table.storage}.2, copy that cluster's table into its place, and start the archiver again. To "
+                f"keep only the new table, run `stoa history takeover {name} --decline`"
+            )
+        if not takeover.has_left_current_rows(table.state) or _native.unserved(group._reopen()):
+            return ""
+        return (rebuild_after_loss if table.spec.aggregates else refill_after_loss)(group, table, takeover)
 
     def _log(self, name: str, message: str) -> None:
         if self._logged.get(name) != message:

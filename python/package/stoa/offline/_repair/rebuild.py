@@ -29,6 +29,7 @@ from .._tables.state import HistoryGap, Rebuilt, State, format_time
 from .._tables.table import Table
 from .rebuild_events import Events
 from .rebuild_kafka import KafkaReader, KafkaSummary
+from .rebuild_offline import rebuild_offline
 from .rollback import SKEW_US_MAX, flushed_table
 
 # Kafka sources are paused during the last catch-up round, so the earlier rounds continue until one is this short.
@@ -38,8 +39,15 @@ _PAUSES_S = (20, 80, 320)
 
 
 def run_command(client: Client, job: Mapping[str, Any]) -> int:
+    group = client.group(job["group"])
+    if (unserved := _native.unserved(group._reopen())) and unserved[0] == "offline":
+        report = rebuild_offline(group, job)
+        done = f"Changed the definition of {group.name}. Training sets compute its aggregates from history."
+        lines = [*(f"warning: {one}" for one in report["warnings"]), "Nothing was changed." if job["dry_run"] else done]
+        print_text(json.dumps(report) if job["json"] else join_lines(lines))
+        return 0
     with ExitStack() as stack:
-        rebuild = Rebuild(client.group(job["group"]), job, stack)
+        rebuild = Rebuild(group, job, stack)
         report = rebuild.check()
         report["events"] = None if job["dry_run"] else rebuild.run()
     name = report["group"]

@@ -4,22 +4,18 @@ It needs no access to Kafka. History has every record before a source's checkpoi
 """
 
 from contextlib import ExitStack, closing
-from operator import methodcaller
 from typing import Any
 
 from ... import _native
 from ..._group import Group
-from ..._link import Link
-from ..._progress import Meter
 from ...errors import Conflict, InvalidInput, StoaError
 from .._engines.duckdb import DuckDB, background_memory
 from .._tables.segments import Segments
 from .._tables.state import HistoryGap, State
 from .._tables.table import Table
-from .._tables.takeover import Takeover
+from .._tables.takeover import RepairRefused, Takeover
 from .rebuild import Rebuild
 from .rebuild_events import Events
-from .rollback import flushed_table
 
 _JOB: dict[str, Any] = {"change": "", "json": True} | dict.fromkeys(
     ("dry_run", "changes_sources", "kafka_only", "keep_archived", "allow_incomplete"), False
@@ -30,17 +26,10 @@ class SourceStopped(StoaError):
     """The switch of a rebuild would restart the source, which is the operator's decision."""
 
 
-class RebuildRefused(StoaError):
-    """The aggregates lack the lost events, and only the operator can decide to rebuild them."""
-
-
-def rebuild_after_loss(link: Link, name: str, takeover: Takeover) -> str:
-    """Waits for the archiver, and rebuilds if that can bring events back. Returns what to tell the operator."""
-    group = Group(link, name, methodcaller("group", name))
+def rebuild_after_loss(group: Group, table: Table, takeover: Takeover) -> str:
+    """Rebuilds if that can bring events back. `table` has every write so far. Returns what to tell the operator."""
+    name = group.name
     with ExitStack() as stack:
-        table = flushed_table(group, stack.enter_context(closing(Meter(False))))
-        if not _has_covered_loss(table.state, takeover) or _native.unserved(group._reopen()):
-            return ""
         _checkpoints(_native.Rebuild(group._reopen(), b""), name)
         if not _may_have_lost_events(table):
             return "its aggregates were not rebuilt, because history has no events that they lack"
@@ -48,7 +37,7 @@ def rebuild_after_loss(link: Link, name: str, takeover: Takeover) -> str:
             rebuild = _RebuildFromHistory(group, takeover, stack)
             rebuild.check()
         except (Conflict, InvalidInput) as error:
-            raise RebuildRefused(
+            raise RepairRefused(
                 f"its aggregates still lack the lost events; run `stoa rebuild {name}`. {error}"
             ) from error
         return f"rebuilt its aggregates from {rebuild.run():,} events; `stoa rollback {name}` undoes that"
@@ -76,14 +65,6 @@ def _checkpoints(steps: _native.Rebuild, name: str) -> list[bytes]:
     if (found := steps.checkpoints()) is None:
         raise SourceStopped(f"the rebuild waits until the stopped source of {name} is rewound or resumed")
     return found
-
-
-def _has_covered_loss(state: State, takeover: Takeover) -> bool:
-    """Whether the current aggregates are those that the confirmed recovery has left."""
-    if not (state.spec.aggregates and state.switches and (last := state.switches[-1]).is_lossy):
-        return False
-    losses = [gap for gap in state.gaps if gap.cause == last.cause]
-    return takeover.covers(losses[-1], state) if losses else any(takeover.covers(gap, state) for gap in state.gaps)
 
 
 def _may_have_lost_events(table: Table) -> bool:

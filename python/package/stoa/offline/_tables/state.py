@@ -105,7 +105,10 @@ class Fill:
 
 @dataclass(frozen=True)
 class Rebuilt:
-    """A generation whose fill has all events again. By event time, it supersedes the earlier segments of its era."""
+    """A generation whose fill has all events again. By event time, it supersedes the earlier segments of its era.
+
+    After a switch with the cause `offline`, it records only a change of the definition, and supersedes nothing.
+    """
 
     cluster: str
     group: dict[str, Any]

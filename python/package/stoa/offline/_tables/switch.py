@@ -12,7 +12,18 @@ from .generations import Generations
 from .pins import files_of_span
 from .schema import GroupSpec
 from .segments import END_US, Segments
-from .state import BLOCK_ROWS, LOAD_CAUSES, Backfill, HistoryGap, LossyCause, State, Switch, with_gap, with_loss
+from .state import (
+    BLOCK_ROWS,
+    LOAD_CAUSES,
+    Backfill,
+    HistoryGap,
+    LossyCause,
+    Rebuilt,
+    State,
+    Switch,
+    with_gap,
+    with_loss,
+)
 from .table import Table
 
 _NOUNS = {"replace": "replacement", "history": "rollback", "offline": "switch to offline-only"}
@@ -39,6 +50,9 @@ def follow_switch(connection: _native.Connection, table: Table, generations: Gen
         table.commit(after_load(replace(state, **stream), found, spec))
     elif found["cause"] == "offline":
         switch = _keeping_all(_new_switch(state, "offline", found["at_us"]), state)
+        if _aggregation(spec) != _aggregation(state.spec):
+            redefined = Rebuilt(state.cluster, spec.definition, state.group, [], None)
+            state = replace(state, rebuilds=(*state.rebuilds, redefined))
         table.commit(replace(_entered(state, switch, state.cluster, spec), skip_before_us=0, **stream))
     else:
         table.commit(replace(_after_restore(table, state, spec, generations), **stream))
@@ -233,3 +247,7 @@ def _gaps_after(old: State, new: State) -> tuple[HistoryGap, ...]:
 
 def _live_features(spec: GroupSpec) -> set[str]:
     return {feature.name for feature in spec.features if not feature.dropped}
+
+
+def _aggregation(spec: GroupSpec) -> object:
+    return (spec.features, spec.aggregates, spec.event_id) if spec.aggregates else None

@@ -5,6 +5,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, get_args
 
+from ...errors import StoaError
+from .generations import Generations
 from .state import HistoryGap, LossyCause, State
 from .switch import segment_of
 from .table import Table
@@ -12,6 +14,10 @@ from .table import Table
 _PROMPT_US = 600 * 10**6
 
 log = logging.getLogger("stoa.archive")
+
+
+class RepairRefused(StoaError):
+    """The feature group still lacks lost writes, and only the operator can decide how to bring them back."""
 
 
 @dataclass(frozen=True)
@@ -36,6 +42,32 @@ class Takeover:
         if self.generation is None:
             return self.cluster != cluster
         return segment_of(state, self.cluster, self.generation) is not None
+
+    def lacks_table(self, state: State, generations: Generations) -> bool:
+        """Whether a table was started after the recovery, instead of continuing the one that this names."""
+        if self.cluster != state.cluster:
+            return all(switch.from_cluster != self.cluster for switch in state.switches)
+        if self.generation is None or segment_of(state, self.cluster, self.generation) is not None:
+            return False
+        was_restored = any(one["origin"] for one in generations.switches)
+        began_late = any(gap.since_us is None and gap.until_us >= self.as_of_us for gap in state.gaps)
+        return was_restored and began_late and not any(switch.is_lossy for switch in state.switches)
+
+    def is_superseded(self, generations: Generations) -> bool:
+        """Whether an operator or a load has chosen other rows since the recovery, which a refill could undo."""
+        source = {"cluster": self.cluster, "group": self.generation}
+        later = [one for one in generations.switches if one["from"] != one["to"] and one["at_us"] > self.started_us]
+        if later and self.cluster != generations.cluster and source.items() <= (later[0]["origin"] or {}).items():
+            # The recovery itself has overwritten the rows.
+            del later[0]
+        return bool(later)
+
+    def has_left_current_rows(self, state: State) -> bool:
+        """Whether the table's newest segment began with a loss that this covers."""
+        if not (state.switches and (last := state.switches[-1]).is_lossy):
+            return False
+        losses = [gap for gap in state.gaps if gap.cause == last.cause]
+        return self.covers(losses[-1], state) if losses else any(self.covers(gap, state) for gap in state.gaps)
 
     def promoted_us(self, cluster: str) -> int:
         """The time of the forced promotion into a cluster, or 0 if it is from a restore."""

@@ -7,6 +7,7 @@ from typing import Any
 from .._queries.visibility import Visibility
 from .._tables.pins import Pin
 from .._tables.schema import GroupSpec
+from .._tables.state import Rebuilt, State
 from .._tables.ttl_changes import expiry_of
 
 
@@ -15,10 +16,21 @@ def archived_spec(pin: Pin, segment: int | None = None) -> GroupSpec:
     if not pin.table.state.rebuilds:
         return pin.table.spec
     state, segments = pin.table.state, pin.segments
-    own = segments.rebuilds_of(segments.newest if segment is None else segment)
+    segment = segments.newest if segment is None else segment
+    if (changes := _redefinitions(state)) and any(state.switches[at - 1].cause == "offline" for at in changes):
+        # Offline-only, the definition changes for good: a rollback keeps it.
+        return next((GroupSpec(one.before) for at, one in changes.items() if at > segment), pin.table.spec)
+    own = segments.rebuilds_of(segment)
     if own == Pin.of(pin.table).segments.rebuilds_of(len(state.switches)):
         return pin.table.spec
     return GroupSpec(own[0].group if own else state.rebuilds[0].before)
+
+
+def _redefinitions(state: State) -> dict[int, Rebuilt]:
+    """By the segment that each one starts."""
+    generations = [*(switch.from_generation for switch in state.switches), state.group["id"]]
+    switches = ((at, one) for at, one in enumerate(state.switches, 1) if one.cause in ("rebuild", "offline"))
+    return {at: found for at, one in switches if (found := state.rebuilt(one.from_cluster, generations[at]))}
 
 
 def served_views(

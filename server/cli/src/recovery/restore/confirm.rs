@@ -1,7 +1,7 @@
 //! The questions that `stoa restore` asks between its plan and its first change.
 
 use anyhow::ensure;
-use stoa_backup::{Error, GroupOutcome, Manifest, RestoreReport};
+use stoa_backup::{Error, GroupOutcome, Manifest, RestoreReport, TakeoverDecision};
 use stoa_erasure::count;
 use stoa_protocol::consequence::{Accepted, Consequence, ConsequenceKind};
 
@@ -43,17 +43,19 @@ pub(super) fn deletion(plan: &RestoreReport, accepted: Accepted, answers: Answer
     checked.map_err(|error| Error::Refused(format!("{error:#}; {instead}")))
 }
 
-/// Whether the user agrees in a terminal that the archiver takes over the history tables.
-pub(super) fn takeover(plan: &RestoreReport, manifest: &Manifest, answers: Answers) -> Result<bool, Error> {
+/// Asks in a terminal whether the archiver takes over the history tables.
+pub(super) fn takeover(plan: &RestoreReport, manifest: &Manifest, answers: Answers) -> Result<TakeoverDecision, Error> {
     let ask = |steps| {
         print_text(&format!("The archiver can:\n{steps}"))?;
         agrees("Answer no for a copy of a cluster that is still in use. Take over the history?")
     };
     match (answers, describe_takeover(plan, manifest)) {
-        (Answers::Terminal, Some(steps)) => {
-            ask(steps).map_err(|error| Error::Refused(format!("nothing was restored: {error:#}")))
-        }
-        _ => Ok(false),
+        (Answers::Terminal, Some(steps)) => match ask(steps) {
+            Ok(true) => Ok(TakeoverDecision::Confirmed),
+            Ok(false) => Ok(TakeoverDecision::Declined),
+            Err(error) => Err(Error::Refused(format!("nothing was restored: {error:#}"))),
+        },
+        _ => Ok(TakeoverDecision::Undecided),
     }
 }
 

@@ -1,6 +1,8 @@
 //! The data health problems that the metadata leader finds without asking other nodes, such as failed loads, lagging
 //! mirrors and overdue erasures.
 
+use std::collections::BTreeSet;
+
 use stoa_protocol::FeatureGroup;
 use stoa_protocol::about::Subject;
 use stoa_protocol::checks::CheckOutcome;
@@ -8,6 +10,7 @@ use stoa_protocol::data_health::{Problem, kind};
 use stoa_protocol::federation_status::MirrorStatus;
 use stoa_protocol::history::{HistoryState, HistoryStatus};
 use stoa_protocol::loads::{Load, LoadOutcome, Loads};
+use stoa_protocol::restore_step::HistoryTakeovers;
 use stoa_protocol::source_status::{SourceState, SourceStatus};
 use stoa_raft::metadata::ClusterMetadata;
 
@@ -32,13 +35,20 @@ impl DataHealthMonitor {
     ) {
         let (catalog, now_us) = (&state.catalog, findings.now_us);
         let skipped_rebuilds = state.skipped_rebuilds();
+        let ids = |of: HistoryTakeovers| BTreeSet::from_iter(of.all.iter().filter_map(|of| state.group_id(&of.group)));
+        let (undecided, unfinished) = (ids(state.undecided_takeovers()), ids(state.takeovers()));
         for page in groups.chunks(64) {
             for group in page.iter().filter(|group| catalog.is_primary(&group.project)) {
                 findings.add_evaluated(kind::FAILING, Some(subject_of(group)), None);
                 evaluate_loads(state, group, findings);
                 findings.notices.extend(horizon_notice(group));
                 let skipped_us = skipped_rebuilds.get(&group.id);
-                findings.problems.extend(skipped_us.and_then(|us| skipped_rebuild_problem(group, now_us - us)));
+                findings.problems.extend(match group.has_aggregates() {
+                    true => skipped_us.and_then(|us| skipped_rebuild_problem(group, now_us - us)),
+                    false => skipped_us.map(|_| skipped_refill_problem(group)),
+                });
+                findings.problems.extend(undecided.contains(&group.id).then(|| undecided_takeover_problem(group)));
+                findings.problems.extend(unfinished.contains(&group.id).then(|| unfinished_takeover_problem(group)));
                 let history = catalog.history(group.id).filter(|_| !state.is_restoring(group.id));
                 findings.problems.extend(history.and_then(|of| history_problem(&state.records.status(of, now_us))));
             }
@@ -115,6 +125,31 @@ fn history_problem(history: &HistoryStatus) -> Option<Problem> {
     let mut problem = Problem::new(kind::FAILING, "history", Some(Subject::Group(history.group.clone())), cause);
     problem.is_warning = history.state() == HistoryState::Archiving;
     Some(problem.with_remedy(remedy).with_figure("open_gaps", history.report.open_gaps as f64))
+}
+
+fn undecided_takeover_problem(group: &FeatureGroup) -> Problem {
+    let cause = "It was recovered without a decision about its history, which may have newer values.";
+    let remedy = "If this cluster replaces the original, run `stoa history takeover --confirm`, and the archiver refills \
+                  it. For a staging copy, run `stoa history takeover --decline`.";
+    Problem::new(kind::FAILING, "takeover", Some(subject_of(group)), cause.into()).with_remedy(remedy)
+}
+
+fn unfinished_takeover_problem(group: &FeatureGroup) -> Problem {
+    let cause = "The archiver has yet to finish its takeover, so it may lack writes that its history has.";
+    let step = if group.has_aggregates() { "rebuild" } else { "refill" };
+    let remedy = format!("Keep the archiver running. If its {step} does not finish, its log says why.");
+    Problem::new(kind::FAILING, "takeover", Some(subject_of(group)), cause.into()).with_remedy(&remedy)
+}
+
+/// The problem ends when the rows are replaced.
+fn skipped_refill_problem(group: &FeatureGroup) -> Problem {
+    let name = group.full_name();
+    let cause = "A recovery has undone a replacement or rollback of its rows, which a refill cannot repeat.";
+    let remedy = format!(
+        "Replace the rows again, or run `stoa rollback {name} --to TIME` with a time just before the loss. To keep \
+         them, run `stoa history takeover {name} --decline`."
+    );
+    Problem::new(kind::FAILING, "refill", Some(subject_of(group)), cause.into()).with_remedy(&remedy)
 }
 
 /// The problem ends when the lost events have left every window.

@@ -29,7 +29,7 @@ pub(crate) fn may_change(
     let (id, cause) = match command {
         GenerationCommand::Rollback(id) => return as_owner(*id),
         GenerationCommand::Rebuild(step) => {
-            if let RebuildCommand::Stage((_, change)) = &step.1 {
+            if let RebuildCommand::Stage((_, change)) | RebuildCommand::Redefine(change) = &step.1 {
                 catalog.may_change(who, &change.definitions, &[])?;
                 if *change != Redefinition::default() {
                     return as_owner(step.0);

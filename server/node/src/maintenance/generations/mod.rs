@@ -127,12 +127,14 @@ impl GenerationManager {
                 ("switch generation", json!({"groups": groups}))
             }
             GenerationCommand::Rebuild(step) => match &step.1 {
-                RebuildCommand::Stage((_, change)) => {
+                RebuildCommand::Stage((_, change)) | RebuildCommand::Redefine(change) => {
                     check_json_defaults(&change.definitions)?;
                     Box::pin(self.check_rebuild_size(&who, step.0, change, attempt.timeout / 2)).await?;
                     let changes = describe_changes(&state.catalog, &change.definitions, &change.extensions, &[]);
                     let group = known_group(&state, step.0)?.full_name();
-                    ("stage generation", json!({"group": group, "cause": "rebuild", "changes": changes}))
+                    let is_staged = matches!(step.1, RebuildCommand::Stage(_));
+                    let what = if is_staged { "stage generation" } else { "redefine aggregates" };
+                    (what, json!({"group": group, "cause": "rebuild", "changes": changes}))
                 }
                 RebuildCommand::Pause(_) => ("pause for rebuild", json!({"group": name(&step.0)})),
                 _ => ("switch generation", json!({"groups": [name(&step.0)]})),

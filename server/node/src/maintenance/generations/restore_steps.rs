@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use stoa_catalog::Principal;
 use stoa_protocol::generation::GenerationCommand;
-use stoa_protocol::restore_step::{RESUME_AFTER, RestoreStep};
+use stoa_protocol::restore_step::{HistoryTakeovers, RESUME_AFTER, RestoreStep};
 use stoa_protocol::{ErrorBody, FeatureGroupId};
 use stoa_raft::metadata::ClusterMetadata;
 
@@ -39,11 +39,17 @@ pub(super) fn is_confirmed_rebuild(state: &ClusterMetadata, who: &Principal, id:
 
 /// The action and details for the audit log.
 pub(super) fn describe(step: &RestoreStep) -> (&'static str, Value) {
+    let tables = |takeovers: &HistoryTakeovers| {
+        let each = takeovers.all.iter();
+        let each = each.map(|of| json!({"group": of.group.to_string(), "cluster": of.cluster.to_string()}));
+        json!({"tables": Value::from_iter(each)})
+    };
     match step {
-        RestoreStep::ConfirmTakeovers(takeovers) => {
-            let tables = takeovers.all.iter();
-            let tables = tables.map(|of| json!({"group": of.group.to_string(), "cluster": of.cluster.to_string()}));
-            ("confirm history takeover", json!({"tables": Value::from_iter(tables)}))
+        RestoreStep::ConfirmTakeovers(takeovers) => ("confirm history takeover", tables(takeovers)),
+        RestoreStep::OfferTakeovers(takeovers) => ("offer history takeover", tables(takeovers)),
+        RestoreStep::DeclineTakeovers(declined) => {
+            let groups = Value::from_iter(declined.groups.iter().map(ToString::to_string));
+            ("decline history takeover", json!({"groups": groups}))
         }
         RestoreStep::EndTakeover((group, _)) => ("end history takeover", json!({"group": group.to_string()})),
         RestoreStep::SkipRebuild((group, _)) => {

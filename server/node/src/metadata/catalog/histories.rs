@@ -10,7 +10,7 @@ use stoa_cluster::records::RecordChange;
 use stoa_protocol::about::Subject;
 use stoa_protocol::history::{HistoriesAnswer, HistoryReport, HistoryStatus, check_location};
 use stoa_protocol::message::GroupRequest;
-use stoa_protocol::restore_step::TAKEOVERS;
+use stoa_protocol::restore_step::{TAKEOVERS, UNDECIDED_TAKEOVERS};
 use stoa_protocol::source_status::{PROBLEM_BYTES_MAX, WORKER_NAME_BYTES_MAX};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::versions::{LOGGING_VERSION, QUALITY_VERSION, RECOVERY_VERSION};
@@ -78,8 +78,12 @@ impl CatalogRequests {
         client_version: Option<u32>,
         timeout: Duration,
     ) -> Result<Vec<u8>, ErrorBody> {
-        let read = |of: &MetadataMachine| (CatalogRecords::of(of), of.state().loads.clone(), of.state().takeovers());
-        let (recorded, loads, mut takeovers) = self.metadata.read_metadata(timeout, read).await?;
+        let read = |of: &MetadataMachine| {
+            let state = of.state();
+            let takeovers = [(TAKEOVERS, state.takeovers()), (UNDECIDED_TAKEOVERS, state.undecided_takeovers())];
+            (CatalogRecords::of(of), state.loads.clone(), takeovers)
+        };
+        let (recorded, loads, takeovers) = self.metadata.read_metadata(timeout, read).await?;
         let (catalog, now_us) = (&recorded.catalog, self.clock.cluster_time_us());
         let mut histories = recorded.histories(who, now_us);
         if client_version < Some(LOGGING_VERSION) {
@@ -92,10 +96,13 @@ impl CatalogRequests {
                 refuse_unchecked_load(&loads.list(group, catalog, now_us).loads, who, now_us)?;
             }
         }
-        takeovers.all.retain(|of| histories.binary_search_by(|status| status.group.cmp(&of.group)).is_ok());
         let mut response = Tagged::from(HistoriesAnswer { version: recorded.version, histories });
-        if client_version >= Some(RECOVERY_VERSION) && !takeovers.all.is_empty() {
-            response.fields.set(TAKEOVERS, Some(&takeovers));
+        for (tag, mut takeovers) in takeovers {
+            let listed = &response.message.histories;
+            takeovers.all.retain(|of| listed.binary_search_by(|status| status.group.cmp(&of.group)).is_ok());
+            if client_version >= Some(RECOVERY_VERSION) && !takeovers.all.is_empty() {
+                response.fields.set(tag, Some(&takeovers));
+            }
         }
         Ok(response.to_bytes())
     }
