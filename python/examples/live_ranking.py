@@ -63,6 +63,7 @@ def define(client: stoa.Client, products: pd.DataFrame) -> stoa.View:
             entity=name,
             event_time="at",
             features=[stoa.Feature(field, kind) for field, kind in FIELDS.items() if field not in keys],
+            event_id=[field for field in ("basket_id", "product_id") if field not in keys],
             aggregates=AGGREGATES[name],
             history=True,
         )

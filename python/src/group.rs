@@ -11,7 +11,7 @@ use stoa_protocol::MapVersion;
 
 use crate::definition::GroupDefinition;
 use crate::engine::{Engine, ProcessLocal};
-use crate::error::{exception, invalid, of_admin, of_write};
+use crate::error::{exception, invalid, of_admin, of_load, of_write};
 use crate::frame::with_frame;
 use crate::keys::{KeyReader, Keys};
 use crate::load::{self, Outcome};
@@ -139,6 +139,16 @@ impl Group {
     ) -> PyResult<Outcome> {
         let options = load::Options::of(options)?;
         with_frame(batch, |frame| load::write(&self.engine, &self.group, frame, &options, watch))
+    }
+
+    /// Raises `Unaccepted` if a part of a large input has events that would count twice.
+    fn check_overlap(&self, batch: &Bound<'_, PyAny>, options: &Bound<'_, PyAny>) -> PyResult<()> {
+        let options = load::Options::of(options)?;
+        let (request, job) = (options.request()?, options.job());
+        with_frame(batch, |frame| {
+            let check = stoa_load::check_frame_overlap(&self.group, frame, &request, &job);
+            self.engine.wait(batch.py(), check)?.map_err(of_load)
+        })
     }
 
     /// Says how many rows were older than what stands.

@@ -164,6 +164,7 @@ pub fn write(
             job.replaced = Some(stoa_load::preview_replacement(vec![input], options.job().tolerance).await?);
         }
         if let Ok(input) = OpenLoad::of_frame(group, &frame, &request).await {
+            stoa_load::preview_overlap(std::slice::from_ref(&input), &options.job()).await?;
             job.memory = MemoryEstimate::of_inputs(vec![input], job.replaced.is_some()).await;
         }
         Ok((report, job))

@@ -36,6 +36,8 @@ def define(client: stoa.Client) -> Define:
         name = f"t{next(_numbers)}"
         entity = stoa.Entity(name, keys=keys or {"id": "Int64"})
         columns = [stoa.Feature(*feature) for feature in features.items()]
+        if more.get("aggregates"):
+            more["event_id"] = more.get("event_id") or "none"
         group = stoa.FeatureGroup(name, project="p", entity=entity, features=columns, **more)
         view = stoa.FeatureView(f"{name}_view", project="p", entities=[entity], features=[group])
         client.apply(entity, group, view)

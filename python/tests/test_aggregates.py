@@ -37,7 +37,7 @@ def read(view, name="events", key=1):
 
 def definition_of(group, **changes):
     fields = {"features": [stoa.Feature(*one) for one in FIELDS.items()], "aggregates": [COUNT], "event_time": "at"}
-    return stoa.FeatureGroup(group.entity, project="p", entity=group.entity, **fields | changes)
+    return stoa.FeatureGroup(group.entity, project="p", entity=group.entity, **fields | {"event_id": "none"} | changes)
 
 
 def test_the_guide_is_planned_applied_and_exported(client, here):
@@ -163,7 +163,7 @@ def test_erasure_restore_and_a_load_after_a_split(here):
     try:
         entity = stoa.Entity("person", keys={"id": "Int64"})
         fields = {"features": [stoa.Feature(*one) for one in FIELDS.items()], "event_time": "at", "history": True}
-        definition = stoa.FeatureGroup("g", project="p", entity=entity, aggregates=[COUNT], **fields)
+        definition = stoa.FeatureGroup("g", project="p", entity=entity, aggregates=[COUNT], event_id="none", **fields)
         client.apply(
             stoa.Project("p"),
             entity,

@@ -52,7 +52,13 @@ def define(client, project, has_expression):
     for name, keys in GROUPS.items():
         entities[name] = stoa.Entity(f"{project}_{name}", keys={key: types.get(key, "Int64") for key in keys})
         features = [Feature(one, types.get(one, "Int64"), default=DEFAULTS.get(one)) for one in VALUES[name]]
-        options = {"event_time": "at", "ttl": "4h", "history": True, "aggregates": AGGREGATES.get(name)}
+        options = {
+            "event_time": "at",
+            "ttl": "4h",
+            "history": True,
+            "event_id": "none",
+            "aggregates": AGGREGATES.get(name),
+        }
         groups[name] = stoa.FeatureGroup(name, project=project, entity=entities[name], features=features, **options)
     view = stoa.FeatureView(
         "rank",

@@ -139,7 +139,7 @@ def test_a_repeated_load_writes_the_rows_that_a_removed_check_had_rejected(clien
 
 
 def test_a_load_of_events_applies_once_whatever_becomes_of_its_checks(shop):
-    counted = {"aggregates": [stoa.Aggregate("events", "count", window="1d")]}
+    counted = {"event_id": "none", "aggregates": [stoa.Aggregate("events", "count", window="1d")]}
     group, first, second = shop(**counted), parquet(rows(2, 1), "1.parquet"), parquet(rows(3, 1), "2.parquet")
     group.write(first)
     assert shop(RANGE, **counted).write(first).loaded_before

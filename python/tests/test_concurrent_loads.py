@@ -100,7 +100,7 @@ def test_a_run_under_another_schema_version_does_not_count_the_events_again(sums
 def test_runs_that_overlap_a_split_count_once():
     with stoa.local() as client:
         entity = stoa.Entity("e", keys={"id": "Int64"})
-        columns = {"entity": entity, "features": [stoa.Feature("x", "Int64")], "event_time": "ts"}
+        columns = {"entity": entity, "features": [stoa.Feature("x", "Int64")], "event_time": "ts", "event_id": "none"}
         client.apply(stoa.Project("p"), entity, stoa.FeatureGroup("g", project="p", aggregates=[TOTAL], **columns))
         group = client.group("p/g@1")
         partition = re.search(r"(\d+)\W+[\d.]+ %", command(client, "partition", "list"))[1]

@@ -68,10 +68,34 @@ def test_a_load_of_a_period_whose_ids_are_forgotten_is_refused(define: Any, here
 
     assert [load(events(1, 2, 3, 4)) for _ in range(2)] == [4, 4]
     for days in (3, 4, 3.5, 3.5):
-        with pytest.raises(StoaError, match=r"nothing was written.*could count twice.*force=True"):
+        with pytest.raises(StoaError, match=r"nothing was changed.*could count twice.*count-twice"):
             load(events(0, days))
     assert load(events(0, 1, 6) + events(3, key=2)) == 6
     assert load(events(0, 3.5), force=True) == 7
+
+
+def test_only_a_new_definition_must_state_its_event_id_and_among(client: stoa.Client, define: Any) -> None:
+    top = Aggregate("top", "most_frequent", of="item", limit=1, window="7d")
+    group, _ = define(FIELDS, aggregates=[replace(top, among=50)], event_time="at")
+    silent = definition_of(group, aggregates=[top], event_id=None)
+    assert not client.plan(silent)
+    assert client.apply(replace(silent, ttl="30d")).defined == 1
+
+    new = replace(silent, version=2)
+    for change in (client.plan, client.apply):
+        with pytest.raises(stoa.InvalidInput, match=r"(?s)@2: .*`event_id: none`.*@2: top .*`among: N`"):
+            change(new)
+    with pytest.raises(stoa.InvalidInput, match=r"@1: other .*`among: N`"):
+        client.plan(replace(silent, aggregates=[top, replace(top, name="other")]))
+    new = replace(new, aggregates=[replace(top, among=195)])
+    [created] = client.plan(replace(new, event_id="none"))
+    client.apply(created.after)
+    assert not client.plan(new)
+
+    with_ids = definition_of(group, version=3, event_id="item")
+    client.apply(with_ids)
+    with pytest.raises(stoa.InvalidInput, match="`event_id: none`"):
+        client.plan(replace(with_ids, event_id=None))
 
 
 def test_functions(define: Any) -> None:

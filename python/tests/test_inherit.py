@@ -37,7 +37,14 @@ def version(client):
             {"project": project, "version": next(versions)},
         )
         group = stoa.FeatureGroup(
-            name, entity=entity, features=features, event_time=event_time, history=True, **common, **more
+            name,
+            entity=entity,
+            features=features,
+            event_time=event_time,
+            event_id="none",
+            history=True,
+            **common,
+            **more,
         )
         view = stoa.FeatureView(f"{name}_view", entities=[entity], features=[group], **common)
         client.apply(entity, group, view)
@@ -184,7 +191,7 @@ def test_events_count_once_with_a_refill(version, refills_first):
     old, _ = version(X, aggregates=[Aggregate("events", "count", window="7d")])
     new, view = version(X, aggregates=[Aggregate("total", "sum", of="x", window="30d")])
     for totals in ([1, 20], [2, 40]):
-        old.write({"id": [1] * 3, "at": [ago(90), ago(2), ago(2)], "x": [1, 10, 10]}, name=str(totals[0]))
+        old.write({"id": [1] * 3, "at": [ago(90), ago(2), ago(2)], "x": [1, 10, 10]}, name=str(totals[0]), force=True)
         if refills_first:
             new.history.refill(old.history.location)
         assert new.history.backfill(old.name).rows_added == 3

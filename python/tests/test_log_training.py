@@ -298,6 +298,7 @@ def test_links_aggregates_hidden_features_and_all_types_are_compared(new_shop, c
         name="visits",
         event_time="at",
         features=[stoa.Feature("spent", "Float64")],
+        event_id="none",
         aggregates=[stoa.Aggregate("total", "sum", of="spent", window="1d")],
     )
     view = replace(

@@ -3,10 +3,12 @@
 import re
 from datetime import timedelta
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 from stoa.definitions import to_yaml
-from stoa.errors import Conflict, InvalidInput, NotFound
+from stoa.errors import Conflict, InvalidInput, NotFound, Unaccepted
 from support import command
 from test_aggregates import COUNT, FIELDS, NOW, SUM, definition_of, events, read
 from test_backfill import stray_files
@@ -18,9 +20,24 @@ def counter(define):
     return lambda: define(FIELDS, aggregates=[COUNT], event_time="at", history=True)
 
 
+def trained(view, **options):
+    return view.training_set({"id": [1], "t": [NOW]}, time="t", **options).to_arrow()["events"][0].as_py()
+
+
 def counts(view):
     """Online and in training."""
-    return read(view), view.training_set({"id": [1], "t": [NOW]}, time="t").to_arrow()["events"][0].as_py()
+    return read(view), trained(view)
+
+
+def export(name, rows):
+    pq.write_table(pa.Table.from_pylist(rows), name)
+    return name
+
+
+def refused(write, *arguments, **options):
+    with pytest.raises(Unaccepted, match="would count twice") as refusal:
+        write(*arguments, **options)
+    assert refusal.value.accept == ["count-twice"]
 
 
 def outside(refusal, rows):
@@ -28,16 +45,63 @@ def outside(refusal, rows):
     return [row for row in rows if not first <= row["at"].replace(tzinfo=None).isoformat() <= last]
 
 
+def test_a_file_that_overlaps_counted_events_is_refused(client, define, here):
+    group, view = define(FIELDS, aggregates=[COUNT], event_time="at")
+    group.write(export("monday.parquet", events(5, 4)))
+    refused(group.write, export("grown.parquet", events(5, 4, 3)))
+    refused(group.write, export("interleaved.parquet", events(4.5, 3)), dry_run=True)
+    refused(group.write, "interleaved.parquet", name="other")
+    copies = [export(name, events(3)) for name in ("tuesday.parquet", "tuesday (1).parquet")]
+    assert "--accept count-twice" in run(client, "load", group.name, *copies).stderr
+    assert read(view) == 2
+
+    # Later events, earlier ones and those of other keys
+    for rows in (events(3), events(6), events(2) + events(5, 4, 3, key=2)):
+        group.write(export("new.parquet", rows))
+    assert group.write("monday.parquet").loaded_before
+    refused(group.write, export("monday (1).parquet", events(5, 4)))
+    assert read(view) == 5
+    command(client, "load", group.name, export("late.parquet", events(2.5, 1)), "--accept", "count-twice")
+    assert read(view) == 7
+    group.write("grown.parquet", replace=True, accept="delete-rows")
+    assert read(view) == 3
+
+
+def test_a_renamed_file_without_event_times_is_refused(define, here):
+    group, view = define(FIELDS, aggregates=[COUNT])
+    rows = [{"id": 1, "amount": 1.0, "item": "a"}]
+    group.write(export("orders.parquet", rows))
+    refused(group.write, export("orders (1).parquet", rows))
+    group.write("orders (1).parquet", name="a second order")
+    group.write(rows)
+    assert read(view) == 3
+
+
+@pytest.mark.parametrize(
+    "more", [{}, pytest.param({"history": True, "online": False}, marks=pytest.mark.full)], ids=["online", "offline"]
+)
+def test_a_frame_is_refused_for_a_copy_but_not_for_late_events(define, here, more):
+    group, view = define(FIELDS, aggregates=[COUNT], event_time="at", **more)
+    group.write(events(4, 3))
+    for options in ({}, {"name": "again"}, {"rows_per_batch": 1}):
+        refused(group.write, events(4, 3, 2), **options)
+    refused(group.write, export("interleaved.parquet", events(4.5, 3.5, 2)))
+    group.write([*events(3.5), events(3)[0] | {"item": "another one at the same time"}])
+    group.write(events(3.25, 2), rows_per_batch=1)
+    group.write(events(2), force=True)
+    assert (trained if more else read)(view) == 7
+
+
 @pytest.mark.full
 def test_a_backfill_of_a_period_with_live_events_is_refused(counter):
-    (group, view), export = counter(), events(5, 4, 3, 2, 1)
+    (group, view), rows = counter(), events(5, 4, 3, 2, 1)
     group.write(events(3, 2), name="live")
     with pytest.raises(Conflict, match="could count twice"):
-        group.history.backfill([row | {"at": row["at"] - timedelta(seconds=1)} for row in export])
+        group.history.backfill([row | {"at": row["at"] - timedelta(seconds=1)} for row in rows])
     with pytest.raises(Conflict, match="Leave out that period") as refusal:
-        group.history.backfill(export)
+        group.history.backfill(rows)
     assert not stray_files(group)
-    group.history.backfill(outside(refusal, export))
+    group.history.backfill(outside(refusal, rows))
     with pytest.raises(Conflict, match="could count twice"):
         group.history.backfill(events(6, 5))
     assert "stoa history refill" in repr(view.compare())
@@ -48,16 +112,18 @@ def test_a_backfill_of_a_period_with_live_events_is_refused(counter):
 
 @pytest.mark.full
 def test_a_backfill_that_live_events_have_since_repeated_is_not_refilled(client, counter):
-    (group, view), export = counter(), events(4, 3, 2)
-    group.history.backfill(export)
+    (group, view), rows = counter(), events(4, 3, 2)
+    group.history.backfill(rows)
     group.write(events(3, 2, 1), name="live")
-    with pytest.warns(UserWarning, match="2 backfilled events .* probably count twice"):
-        assert counts(view) == (3, 6)
+    for build in (lambda: trained(view), view.scoring_set):
+        with pytest.raises(Unaccepted, match=r"2 backfilled events .* probably count twice.*count-twice"):
+            build()
+    assert (read(view), trained(view, accept="count-twice")) == (3, 6)
     for target, location in ((counter()[0], group.history.location), (group, None)):
         with pytest.raises(Conflict, match="could count twice") as refusal:
             target.history.refill(location)
     command(client, *re.search(r"`stoa (.*?)`", str(refusal.value))[1].split())
-    group.history.backfill(outside(refusal, export))
+    group.history.backfill(outside(refusal, rows))
     group.history.refill()
     assert counts(view) == (4, 4)
     with pytest.raises(NotFound, match=r"oldest first: 1 \("):

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 
@@ -113,7 +114,7 @@ def test_writes_count_once_whenever_they_arrive(client, define, monkeypatch):
     # Identical events: in history, just before the staging, and copied.
     group.write(events(1), name="events")
     for step in ("run", "_flush"):
-        before(step, lambda: written.append(group.write(events(1), name=f"event{len(written)}")))
+        before(step, lambda: written.append(group.write(events(1), name=f"event{len(written)}", force=True)))
     # These have origins, so they are not copied.
     before("_switch", lambda: group.history.refill(other.history.location))
     flags = dict.fromkeys(["json", "dry_run", "kafka_only", "keep_archived", "allow_incomplete", "changes_sources"])
@@ -129,7 +130,7 @@ def test_open_clients_lose_no_write_and_see_no_dip(client, define):
     def write():
         count = 0
         while not done.wait(0.02):
-            group.write(events(1))
+            group.write([events(1)[0] | {"item": str(uuid4())}])
             count += 1
             assert read(view) == count
         return count

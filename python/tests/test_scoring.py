@@ -56,7 +56,7 @@ def shop(cluster):
     profiles = group("profiles", customer, Feature("age", "Int8"), Feature("tier", "String", default="basic"))
     aggregates = [Aggregate("orders_30d", "count", window="30d")]
     aggregates.append(Aggregate("recent", "last", of="item", limit=2, window="30d"))
-    orders = group("orders", customer, Feature("item", "Int64"), aggregates=aggregates, ttl="40d")
+    orders = group("orders", customer, Feature("item", "Int64"), aggregates=aggregates, event_id="none", ttl="40d")
     products = group("products", product, Feature("price", "Float64"), Feature("brand_id", "Int32"))
     affinity = group("affinity", pair, Feature("liking", "Float32"))
     scores = group("churn_scores", customer, Feature("risk", "Float64"))

@@ -129,9 +129,11 @@ def test_events_count_once_under_retried_tasks_and_repeated_jobs(define, frame, 
     assert (report.rows_written, report.loaded_before) == (2000, False)
     assert stored(group, "events") == dict.fromkeys(range(50), 40)
 
+    with pytest.raises(stoa.Unaccepted, match="would count twice"):
+        group.write(rows, rows_per_batch=20, name="more")
     with monkeypatch.context() as patch, pytest.raises(Exception, match="injected failure"):
         inject(patch, fail_part_1)
-        group.write(rows, rows_per_batch=20, name="more")
+        group.write(rows, rows_per_batch=20, name="more", accept="count-twice")
     assert 2000 < sum(stored(group, "events").values()) < 4000
     group.write(rows.repartition(3), rows_per_batch=20, name="more")
     assert stored(group, "events") == dict.fromkeys(range(50), 80)

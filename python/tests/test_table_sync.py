@@ -227,7 +227,7 @@ def test_a_newer_check_does_not_hide_a_skipped_row(redefine):
 def test_skipped_events_are_reported_until_a_replacement(client, redefine):
     def define(limit):
         total, check = stoa.Aggregate("total", "sum", of="x", window="7d"), stoa.Check("plausible", f"x < {limit}")
-        return redefine({"x": "Int64"}, event_time="at", aggregates=[total], checks=[check])
+        return redefine({"x": "Int64"}, event_time="at", aggregates=[total], event_id="none", checks=[check])
 
     table = put(id=[1, 1], x=[1, 150], at=[NOW] * 2)
     for limit in (100, 1000):

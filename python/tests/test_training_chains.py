@@ -41,7 +41,7 @@ def open_shop(client, name):
         Aggregate("recent", "last", of="item", limit=2, window="lifetime"),
     ]
     features = [Feature("amount", "Int32"), Feature("item", "Int64")]
-    orders = FeatureGroup("orders", entity=pair, features=features, aggregates=aggregates, **common)
+    orders = FeatureGroup("orders", entity=pair, features=features, aggregates=aggregates, event_id="none", **common)
     view = FeatureView(
         "rank",
         project=project,
@@ -116,7 +116,9 @@ def test_the_feature_group_behind_an_aggregate_link_is_authorized(client, online
     dialer, dialed = (stoa.Entity(name, keys={name: "Int64"}) for name in ("dialer", "dialed"))
     common = {"project": project, "event_time": "at", "history": True}
     highest = Aggregate("highest", "max", of="called", window="lifetime")
-    calls = FeatureGroup("calls", entity=dialer, features=[Feature("called", "Int32")], aggregates=[highest], **common)
+    calls = FeatureGroup(
+        "calls", entity=dialer, features=[Feature("called", "Int32")], aggregates=[highest], event_id="none", **common
+    )
     ages = FeatureGroup("ages", entity=dialed, features=[Feature("age", "Int8", personal=True)], **common)
     entities = [dialer, Role(entity=dialed, keys={"dialed": Lookup("highest")})]
     view = FeatureView("v", project=project, entities=entities, features=[calls["highest"], ages["age"]])

@@ -354,7 +354,7 @@ def test_several_causes_have_their_shares_and_few_nulls_or_labels_need_no_diagno
 
 def test_following_the_remedies_removes_the_nulls(client):
     entity = stoa.Entity("remedied", keys={"id": "Int64"})
-    options = {"project": "p", "entity": entity, "event_time": "at", "history": True, "ttl": "3d"}
+    options = {"project": "p", "entity": entity, "event_time": "at", "history": True, "ttl": "3d", "event_id": "none"}
     mean = stoa.Aggregate("average", "mean", of="x", window="1d")
     group = stoa.FeatureGroup("remedied", features=[stoa.Feature("x", "Int8")], aggregates=[mean], **options)
     twice = [stoa.OnDemandFeature("twice", "2 * x")]

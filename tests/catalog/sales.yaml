@@ -1,4 +1,4 @@
-# An aggregate and an on-demand feature, which need cluster version 13.
+# An aggregate and an on-demand feature. The previous release must be able to apply this file.
 kind: project
 name: sales
 ---
@@ -12,7 +12,8 @@ name: orders
 version: 1
 entity: buyer
 event_time: at
-features: [{name: amount, type: Int64}]
+event_id: order_id
+features: [{name: order_id, type: Int64}, {name: amount, type: Int64}]
 aggregates: [{name: spend, function: sum, of: amount, window: 7d}]
 ---
 kind: feature_view

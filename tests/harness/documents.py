@@ -24,6 +24,7 @@ def project(name: str, **fields: Any) -> Document:
 
 
 def group(name: str, features: Sequence[Document] = (N,), **fields: Any) -> Document:
+    fields = {"event_id": "none"} | fields if "aggregates" in fields else fields
     return _named("feature_group", name, entity="customer", event_time="at", features=list(features)) | fields
 
 

@@ -116,7 +116,7 @@ def test_a_stream_does_not_hide_the_stopped_job_of_another_feature(cluster, key)
 
 def test_one_event_is_enough_for_streams_and_write_times_stand_in_for_event_times(cluster, key):
     counts = [{"name": "n", "function": "count", "window": "7d"}]
-    counted = Group(cluster, key, "counted", freshness="1h", aggregates=counts)
+    counted = Group(cluster, key, "counted", freshness="1h", aggregates=counts, event_id="none")
     counted.load(range(300), OLD)
     counted.expect("stale/group")
     counted.load([1])

@@ -23,6 +23,7 @@ def features(count=1, type="Int8", **fields):
 
 def group(**fields):
     defaults = {"project": "lab", "version": 1, "entity": "item", "event_time": "at", "features": features()}
+    defaults |= {"event_id": "none"} if "aggregates" in fields else {}
     return document("feature_group", **defaults | fields)
 
 

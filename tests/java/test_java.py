@@ -81,6 +81,7 @@ EVENTS = {
     "entity": "item",
     "event_time": "at",
     "features": [{"name": "n", "type": "Int64"}],
+    "event_id": "none",
     "aggregates": [{"name": "seen", "function": "count", "window": "1d"}],
 }
 VIEW = {**GROUP, "kind": "feature_view", "entities": ["item"]}

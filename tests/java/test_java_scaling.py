@@ -24,7 +24,7 @@ CATALOG = """
 {kind: entity, name: item, keys: [{name: id, type: Int64}]}
 ---
 {kind: feature_group, project: lab, name: events, version: 1, entity: item, event_time: at,
- features: [{name: n, type: Int64}], aggregates: [{name: seen, function: count, window: 1d}]}
+ event_id: none, features: [{name: n, type: Int64}], aggregates: [{name: seen, function: count, window: 1d}]}
 ---
 {kind: feature_view, project: lab, name: counts, version: 1, entities: [item],
  features: [{group: lab/events@1, feature: n}, {group: lab/events@1, feature: seen}]}

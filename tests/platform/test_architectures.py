@@ -48,6 +48,7 @@ FIELDS = [{"name": "x", "type": "Float64"}, {"name": "y", "type": "Float32"}, {"
 AGGREGATES = [
     {"name": f"{function}_{of}", "function": function, "of": of, "window": "30d"}
     | ({"limit": 4} if function in ("last", "most_frequent", "distinct") else {})
+    | ({"among": 50} if function == "most_frequent" else {})
     for function in ("count", "sum", "mean", "stddev", "min", "max", "last", "most_frequent", "distinct")
     for of in "xyn"
 ] + [{"name": "negative", "function": "sum", "of": "x", "window": "30d", "filter": "y < 0"}]

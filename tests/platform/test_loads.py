@@ -61,7 +61,7 @@ def test_named_loads_and_aggregates_apply_once_until_they_are_undone(cluster, ba
 
     def total_after(*amounts):
         for amount in amounts:
-            load(cluster, "shop/buys", {1: amount})
+            load(cluster, "shop/buys", {1: amount}, "--force")
         return cluster.read("shop/buys", [1])[0]
 
     assert total_after(1, 1) == 1

@@ -85,9 +85,10 @@ def load(cluster: Cluster, name: str, values: dict[int, int], *options: str) -> 
 
 def test_the_released_clients_and_archiver_work_through_the_upgrade(testbed: Testbed) -> None:
     cluster = testbed.cluster(start=False)
+    definitions = project("shop"), CUSTOMER, *table(BUYS, aggregates=SUMS, event_id=None, history=True)
     with previous_release(cluster):
         cluster.up()
-        cluster.apply(project("shop"), CUSTOMER, *table(BUYS, aggregates=SUMS, history=True))
+        cluster.apply(*definitions)
         archiver = cluster.archiver()
     application = Application(testbed, cluster)
 
@@ -98,6 +99,7 @@ def test_the_released_clients_and_archiver_work_through_the_upgrade(testbed: Tes
             load(cluster, BUYS, {node: 10})
         assert application.buy(node) == [111, 111]
 
+    assert "0 defined" in cluster.apply(*definitions)
     # A load that the released CLI has finished does not count again.
     cluster.must("load", f"{BUYS}@1", "rows.csv")
     stop(archiver, signal.SIGTERM)

@@ -16,13 +16,14 @@ use super::node::Content;
 const KNOWN: [&str; 10] =
     ["name", "function", "of", "limit", "among", "align", "window", "hop", "filter", "description"];
 const A_FEATURE: &str = "the name of one of the `features`";
-/// With this default, two lists of strings and the default number of event IDs fit in a key's state.
+/// What a stored definition has if its document omits `among`. A new one must state it.
 const AMONG_DEFAULT: u16 = 50;
 
 /// Appends the aggregates to a group's features, and sets its default TTL. `None` if there are errors.
 pub(super) fn add_aggregates(fields: &mut Fields<'_, '_, '_>, group: &mut GroupDefinition) -> Option<()> {
+    let has_event_id = fields.value("event_id").is_some_and(|node| node.content != Content::Text("none".into()));
     if !fields.has("aggregates") {
-        if fields.has("event_id") {
+        if has_event_id {
             fields.error("event_id", "it needs `aggregates`; other rows can already be repeated safely", "remove it");
             return None;
         }
@@ -36,7 +37,7 @@ pub(super) fn add_aggregates(fields: &mut Fields<'_, '_, '_>, group: &mut GroupD
     let (features, aggregates, variants): (Vec<_>, Vec<_>, Vec<_>) = parsed.into_iter().collect::<Option<_>>()?;
     let mut options = Options::default();
     options.variants.extend((0..).zip(variants).filter_map(|(number, variant)| Some((number, variant?))));
-    if fields.has("event_id") {
+    if has_event_id {
         options.event_id = Some(event_id(fields, &aggregates, &group.features)?);
     }
     group.features.extend(features.into_iter().chain([options.state_feature(&aggregates)]));

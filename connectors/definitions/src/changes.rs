@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use stoa_catalog::{append_extensions, write_document};
 use stoa_client::Client;
 use stoa_env::Transport;
@@ -11,7 +11,7 @@ use stoa_protocol::catalog::{Definition, GroupDefinition};
 use stoa_protocol::change::{ChangeRequest, Precondition};
 use stoa_protocol::consequence::Consequence;
 use stoa_protocol::extension::options::{AllowOverlap, Documentation, StreamName};
-use stoa_protocol::extension::{Extended, Extension, Extensions, replacements};
+use stoa_protocol::extension::{Extended, Extension, Extensions, Omission, replacements};
 use stoa_protocol::hazard::Hazard;
 use stoa_protocol::history::{HistoryDefinition, HistorySetting};
 use stoa_protocol::logging::log_name;
@@ -105,7 +105,7 @@ impl Changes {
         wanted: Extended<Vec<Definition>>,
         delete: Delete,
     ) -> anyhow::Result<Self> {
-        let Extended { base: wanted, extensions: mut wanted_extensions, .. } = wanted;
+        let Extended { base: wanted, extensions: mut wanted_extensions, omissions, .. } = wanted;
         let deletes = delete != Delete::Nothing;
         let all_of = |definitions: &[Definition]| {
             let metadata = |definition: &Definition| match definition.id() {
@@ -161,10 +161,21 @@ impl Changes {
             }
         }
         let found = Self { pairs, wanted, rebuilds: Vec::new(), fan_outs: BTreeMap::new() };
+        found.check_omissions(&omissions)?;
         if delete == Delete::Some {
             found.check_keeps_a_group()?;
         }
         Ok(found)
+    }
+
+    /// Fails if a document omits a field that it must state.
+    fn check_omissions(&self, omissions: &[(FullName, Omission)]) -> anyhow::Result<()> {
+        let refusals = BTreeSet::from_iter(omissions.iter().filter_map(|(name, omission)| {
+            let Pair { before, after, .. } = self.pairs.get(&DefinitionId::Of(Subject::Group(name.clone())))?;
+            Some(format!("group {name}: {}", crate::omissions::refusal(omission, before.group(), after.group()?)?))
+        }));
+        ensure!(refusals.is_empty(), "{}", Vec::from_iter(refusals).join("\n"));
+        Ok(())
     }
 
     /// Fails if a project with several feature groups would lose all of them.
@@ -193,10 +204,10 @@ impl Changes {
 
     /// The feature groups whose definitions change, before and after.
     pub(crate) fn changed_groups(&self) -> impl Iterator<Item = (&GroupDefinition, &GroupDefinition)> {
-        self.pairs.values().filter_map(|pair| match (&pair.before.definition, &pair.after.definition) {
-            (Some(Definition::Group(old)), Some(Definition::Group(new))) if old != new => Some((old, new)),
-            _ => None,
-        })
+        self.pairs
+            .values()
+            .filter_map(|pair| pair.before.group().zip(pair.after.group()))
+            .filter(|(old, new)| old != new)
     }
 
     /// Assigns each consequence to the definition that causes it.
@@ -425,6 +436,12 @@ impl Changes {
     /// The catalog's current YAML document for each definition that was compared.
     pub fn before(&self) -> impl Iterator<Item = String> {
         self.pairs.values().filter(|pair| !pair.is_new()).map(|pair| document(&pair.before))
+    }
+}
+
+impl Document {
+    fn group(&self) -> Option<&GroupDefinition> {
+        if let Some(Definition::Group(group)) = &self.definition { Some(group) } else { None }
     }
 }
 

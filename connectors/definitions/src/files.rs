@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, bail, ensure};
 use stoa_protocol::about::{DefinitionId, Subject};
 use stoa_protocol::catalog::Definition;
-use stoa_protocol::extension::{Extended, ExtensionMap};
+use stoa_protocol::extension::Extended;
 
 use super::parse::{load_extended, parse_extended, without_extensions};
 
@@ -71,7 +71,7 @@ pub fn load_inputs(inputs: Vec<Input>, python: &dyn Fn() -> Command) -> anyhow::
         unnamed_scripts.extend(scripts);
     }
     check_scripts_are_named(unnamed_scripts, &files)?;
-    let (mut definitions, mut extensions, mut problems) = (Vec::new(), ExtensionMap::new(), Vec::new());
+    let (mut all, mut problems) = (Extended::<Vec<Definition>>::default(), Vec::new());
     let mut given: BTreeMap<DefinitionId, usize> = BTreeMap::new();
     for (at, file) in files.iter().enumerate() {
         let found = match file {
@@ -86,14 +86,15 @@ pub fn load_inputs(inputs: Vec<Input>, python: &dyn Fn() -> Command) -> anyhow::
         match found {
             Err(errors) => problems.push(errors.to_string()),
             Ok(found) => {
-                extensions.extend(found.extensions);
+                all.extensions.extend(found.extensions);
+                all.omissions.extend(found.omissions);
                 for definition in found.base {
                     if let Some(first) = given.insert(definition.id(), at).filter(|first| !is_same(*first)) {
                         let (file, first) = (file.name(), files[first].name());
                         problems
                             .push(format!("{file}: {} is already defined in {first}; define it once", definition.id()));
                     }
-                    definitions.push(definition);
+                    all.base.push(definition);
                 }
             }
         }
@@ -101,7 +102,7 @@ pub fn load_inputs(inputs: Vec<Input>, python: &dyn Fn() -> Command) -> anyhow::
     if !problems.is_empty() {
         bail!("{}", problems.join("\n"));
     }
-    Ok(Extended::new(in_order(definitions), extensions))
+    Ok(all.map(in_order))
 }
 
 /// Runs a Python definition file, and returns the YAML that it prints. Because it executes code, a file is run only if

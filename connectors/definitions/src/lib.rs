@@ -33,6 +33,7 @@ mod logging;
 mod lookup_tests;
 mod memory;
 mod node;
+mod omissions;
 mod on_demand;
 mod parse;
 mod rebuilds;

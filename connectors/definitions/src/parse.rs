@@ -7,7 +7,7 @@ use std::io::Read;
 use std::path::Path;
 
 use stoa_protocol::catalog::Definition;
-use stoa_protocol::extension::{Extended, ExtensionMap};
+use stoa_protocol::extension::Extended;
 
 use super::about::{about, location};
 use super::error::{DefinitionError, DefinitionErrors};
@@ -15,6 +15,7 @@ use super::extensions::extensions;
 use super::fields::Diagnostics;
 use super::kinds::{definition, history};
 use super::node::Position;
+use super::omissions::omissions;
 use super::size::{ParsedSize, parse_document};
 
 /// The maximum size of a definition file, enough for tens of thousands of features with descriptions.
@@ -92,7 +93,7 @@ pub fn parse_admitted<E>(
     let mut yaml_bytes = 0;
     let mut errors = Vec::new();
     let mut definitions: Vec<Definition> = Vec::new();
-    let mut extended = ExtensionMap::new();
+    let mut parsed = Extended::<()>::default();
     // The document that first defined each name, to report duplicates.
     let mut first: BTreeMap<String, usize> = BTreeMap::new();
     for (at, (lines_before, text)) in documents.into_iter().enumerate() {
@@ -116,7 +117,8 @@ pub fn parse_admitted<E>(
         let metadata = about(&mut diagnostics, &node, &found);
         let history = history(&mut diagnostics, &node, &found);
         let location = location(&mut diagnostics, &node, &found);
-        extended.extend(found.subject().zip(extensions(&mut diagnostics, &node, &found)));
+        parsed.extensions.extend(found.subject().zip(extensions(&mut diagnostics, &node, &found)));
+        parsed.omissions.extend(omissions(&node, &found));
         match first.entry(identity(&found)) {
             Entry::Occupied(first) => {
                 let problem = format!("{} is already defined in document {}", first.key(), first.get());
@@ -131,7 +133,7 @@ pub fn parse_admitted<E>(
             }
         }
     }
-    Ok(if errors.is_empty() { Ok(Extended::new(definitions, extended)) } else { Err(DefinitionErrors { errors }) })
+    Ok(if errors.is_empty() { Ok(parsed.map(|()| definitions)) } else { Err(DefinitionErrors { errors }) })
 }
 
 /// Fails rather than lose options that the caller has no place for.

@@ -93,6 +93,11 @@ impl Tolerance {
     }
 }
 
-fn consequence(kind: ConsequenceKind, group: &FeatureGroup, count: Option<u64>, message: String) -> Consequence {
+pub(super) fn consequence(
+    kind: ConsequenceKind,
+    group: &FeatureGroup,
+    count: Option<u64>,
+    message: String,
+) -> Consequence {
     Consequence { kind, subject: format!("group {}", group.full_name()), count, message }
 }

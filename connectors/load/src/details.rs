@@ -22,6 +22,8 @@ pub(super) const IS_PREPARING: Tag<bool> = Tag::new(6);
 pub(super) const IS_SMALL: Tag<bool> = Tag::new(7);
 /// The run's part in the agreement on the session of its latest input.
 pub(super) const SESSION_CLAIM: Tag<Claim> = Tag::new(8);
+/// For a load into aggregates without event IDs: a hash of its inputs and of how they were read, but not of their names.
+pub(super) const EVENTS_DIGEST: Tag<u64> = Tag::new(9);
 /// For a load that skips invalid rows: the fingerprint of the checks that reject rows.
 pub(super) const ROW_FILTER: Tag<u64> = Tag::new(89);
 

@@ -15,12 +15,13 @@ use stoa_files::OrderCheck;
 use stoa_protocol::{FeatureGroup, PartitionId};
 
 use super::classifier::{ERASED, RowClassifier, count_erased};
+use super::overlap::{OverlapCheck, Shape};
 use super::run::{NO_SESSION, check_load_time, partitions_of};
 use super::sender::is_denial;
 use super::session_writer::{BATCH_DEADLINE, write_repartitioned};
 use super::{
     Batcher, Frame, HISTORY_TIMEOUT, JobOptions, JobReport, LoadError, LoadFailure, LoadReport, LoadRequest, OnBad,
-    OpenLoad, Preview, PreviewInput, Progress, ReadyBatch, SourceFile, preview_checked, run_job,
+    OpenLoad, Preview, PreviewInput, Progress, ReadyBatch, Silent, SourceFile, preview_checked, run_job,
 };
 
 /// The most rows that are written without a session. It is the default size of a batch.
@@ -31,7 +32,8 @@ pub const FRAME_ROWS_DIRECT_MAX: usize = 1_000;
 ///
 /// Without `request.name`, repeating an interrupted write resumes it, and repeating a completed one writes the rows
 /// again. With a name, the rows are written only once. So are those of a large frame whose group has aggregates. A small
-/// frame without a name is never resumed, so aggregates without an event ID count its events again.
+/// frame without a name is never resumed. For aggregates without an event ID, a frame that has the newest event of one
+/// of its keys is refused.
 ///
 /// # Errors
 /// [`LoadFailure`], which says what was written until then.
@@ -70,9 +72,9 @@ pub async fn run_frame_job<T: Transport>(
     history_timeout: Option<Duration>,
     progress: Arc<dyn Progress>,
 ) -> Result<(LoadReport, JobReport), LoadFailure> {
-    let is_small = frame.rows() <= FRAME_ROWS_DIRECT_MAX.min(request.rows_per_batch) as u64;
+    let is_small = is_small(frame, request);
     if is_small && request.name.is_none() && !options.replace {
-        let report = write_directly(group, frame, request, &*progress).await?;
+        let report = write_directly(group, frame, request, options, &*progress).await?;
         let has_history = report.rows_not_served() > 0 && group.client().has_history(group.definition().id).await;
         return Ok((report, JobReport { has_history, ..JobReport::default() }));
     }
@@ -95,10 +97,45 @@ pub async fn preview_frame(
     Ok(preview_checked(PreviewInput::Frame(frame.clone()), group, Arc::default(), request, progress).await?.0)
 }
 
+/// Checks a part of a large input for events that would count twice, before any part is written. It cannot tell the
+/// events of an earlier run of the same load from others.
+///
+/// # Errors
+/// [`LoadFailure::Unaccepted`] if it has such events.
+pub async fn check_frame_overlap<T: Transport>(
+    group: &Group<T>,
+    frame: Frame,
+    request: &LoadRequest,
+    options: &JobOptions,
+) -> Result<(), LoadFailure> {
+    if !options.checks_overlap(group.definition()) {
+        return Ok(());
+    }
+    let load_time_us = request.at_us.unwrap_or(group.client().cluster_time_us().await);
+    let source = SourceFile::of_frame(frame, &request.file, group.definition(), request.options(load_time_us))?;
+    check_overlap(group, source, request, options, Shape::Batch).await
+}
+
+pub(super) fn is_small(frame: &Frame, request: &LoadRequest) -> bool {
+    frame.rows() <= FRAME_ROWS_DIRECT_MAX.min(request.rows_per_batch) as u64
+}
+
+async fn check_overlap<T: Transport>(
+    group: &Group<T>,
+    source: SourceFile,
+    request: &LoadRequest,
+    options: &JobOptions,
+    shape: Shape,
+) -> Result<(), LoadFailure> {
+    let (source, accepted, progress) = (Arc::new(source), options.tolerance.accepted, Arc::new(Silent));
+    Box::pin(OverlapCheck { group, request, source, shape, accepted, progress }.run()).await.map(drop)
+}
+
 async fn write_directly<T: Transport>(
     group: &Group<T>,
     frame: &Frame,
     request: &LoadRequest,
+    job: &JobOptions,
     progress: &dyn Progress,
 ) -> Result<LoadReport, LoadFailure> {
     check_load_time(group.definition(), request.at_us)?;
@@ -117,6 +154,9 @@ async fn write_directly<T: Transport>(
         return Err(LoadFailure::BadRows(Box::new(report)));
     }
     order.finish()?;
+    if job.checks_overlap(group.definition()) {
+        check_overlap(group, source, request, job, Shape::Live).await?;
+    }
     // The rows have their event times, so sending one twice undoes nothing newer.
     let options = WriterOptions { deadline: BATCH_DEADLINE, session: None, on_lost_answer: OnLostAnswer::Resend };
     let writer = group.writer(&[], options).map_err(LoadFailure::Group)?;

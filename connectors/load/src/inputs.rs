@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use stoa_env::{Clock, RealClock, Transport};
 use stoa_protocol::checks::CheckResults;
-use xxhash_rust::xxh3::xxh3_128;
+use stoa_protocol::consequence::Accepted;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::data_age::DataAge;
 use super::repeat::Repeat;
 use super::{
     BadRow, InputStats, Job, JobOptions, JobReport, LoadFailure, LoadReport, OnBad, OpenLoad, Progress, Replaced,
-    Silent, Tolerance, details, load_checker,
+    Silent, Tolerance, details, load_checker, overlap,
 };
 
 /// The result of [`run_job`].
@@ -53,6 +54,9 @@ pub async fn run_job<T: Transport>(
         Ok(job) => job,
         Err(failure) => return JobOutcome { written, result: Err((None, failure)) },
     };
+    if let Some(digest) = events_digest(&inputs) {
+        job.record.update(|load| details::set(load, details::EVENTS_DIGEST, &digest));
+    }
     let mut has_begun = false;
     let state = (&mut written, &mut at, &mut has_begun);
     let result = Box::pin(write_all(&mut job, &mut inputs, &options, progress.clone(), state)).await;
@@ -91,6 +95,43 @@ pub async fn preview_replacement<T: Transport>(
     Replaced::preview(&inputs[0].group, &stats, tolerance).await
 }
 
+/// Checks the inputs of [`run_job`] for events that would count twice.
+///
+/// # Errors
+/// If the job would be refused for that.
+pub async fn preview_overlap<T: Transport>(inputs: &[OpenLoad<T>], options: &JobOptions) -> Result<(), LoadFailure> {
+    if inputs.first().is_some_and(|input| options.checks_overlap(input.group())) {
+        check_renamed(inputs, options.tolerance.accepted).await?;
+        for input in inputs {
+            input.check_overlap(options.tolerance.accepted, Arc::new(Silent)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// [`details::EVENTS_DIGEST`], if the feature group needs it.
+fn events_digest<T: Transport>(inputs: &[OpenLoad<T>]) -> Option<u64> {
+    let group = inputs[0].group();
+    (group.has_aggregates() && !group.has_event_id())
+        .then(|| xxh3_64(&Vec::from_iter(inputs.iter().flat_map(OpenLoad::events_digest))))
+}
+
+/// Refuses a copy of an earlier input. A name that the user gave says that the events are new.
+async fn check_renamed<T: Transport>(inputs: &[OpenLoad<T>], accepted: Accepted) -> Result<(), LoadFailure> {
+    let Some(digest) = events_digest(inputs).filter(|_| inputs[0].request.name.is_none()) else { return Ok(()) };
+    for (at, input) in inputs.iter().enumerate().filter(|(_, input)| !input.session().is_known) {
+        if let Some(other) = inputs[..at].iter().find(|other| input.is_renamed_copy_of(other)) {
+            let (file, other) = (input.request.file.display(), other.request.file.display());
+            let message = format!("{file} is a copy of {other}, so its events would count twice. Leave it out");
+            return overlap::refuse(input.group(), accepted, message);
+        }
+    }
+    if inputs.iter().all(|input| input.session().is_known) {
+        return Ok(());
+    }
+    overlap::check_records(&inputs[0].group, digest, accepted).await
+}
+
 async fn write_all<T: Transport>(
     job: &mut Job<T>,
     inputs: &mut [OpenLoad<T>],
@@ -100,8 +141,14 @@ async fn write_all<T: Transport>(
 ) -> Result<(), LoadFailure> {
     let quiet: Arc<dyn Progress> = Arc::new(WithoutBadRows(progress.clone()));
     // The remaining inputs of a resumed load would overlap the events of its first ones.
-    let may_overlap = job.needs_rows() && !options.replace && !options.force && !options.is_small;
+    let may_overlap = job.needs_rows() && options.checks_overlap(job.group.definition());
     let mut checks_overlap = may_overlap && !Box::pin(job.has_written_events()).await?;
+    if checks_overlap
+        && let Err(failure) = Box::pin(check_renamed(inputs, options.tolerance.accepted)).await
+        && !Box::pin(job.has_written_events()).await?
+    {
+        return Err(failure);
+    }
     let (mut stats, mut checks) = (InputStats::default(), Vec::new());
     let (replaces, enforces_checks) = (options.replace, !job.was_completed());
     // A check that is newer than a completed load must not fail its retry.
@@ -134,7 +181,7 @@ async fn write_all<T: Transport>(
             Box::pin(input.check_table()).await?;
         }
         if checks_overlap && invalid.is_none() {
-            match Box::pin(super::overlap::check(input, quiet.clone())).await {
+            match input.check_overlap(options.tolerance.accepted, quiet.clone()).await {
                 Ok(note) => input.report.notes.extend(note),
                 // The events are those of a concurrent run.
                 Err(_) if Box::pin(job.has_written_events()).await? => checks_overlap = false,

@@ -33,13 +33,13 @@ pub(super) const RECORD_LIMIT: Duration = Duration::from_secs(3);
 pub struct JobOptions {
     /// Replaces all rows.
     pub replace: bool,
-    /// What a replacement, or a load of changes, may remove.
+    /// What the load may remove or count twice.
     pub tolerance: Tolerance,
     /// For a replacement with the rows that history has for this time.
     pub as_of_us: Option<i64>,
     /// Writes a finished load again even if that changes nothing, unless it applies only once or replaces.
     pub rewrite: bool,
-    /// Loads events even if they overlap a period that aggregates have counted.
+    /// The same as accepting `count-twice` in `tolerance`.
     pub force: bool,
     /// Describes the input in the load's record. The default is its path.
     pub input: Option<String>,

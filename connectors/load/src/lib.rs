@@ -61,10 +61,13 @@ pub use compat::{Fates, LaneFailure, Lanes, Survey};
 pub use consequences::{MAX_SHRINK, Tolerance};
 pub use conversion::Conversion;
 pub use estimate::MemoryEstimate;
-pub use frames::{FRAME_ROWS_DIRECT_MAX, preview_frame, run_frame_job, write_frame, write_frame_with_history_timeout};
+pub use frames::{
+    FRAME_ROWS_DIRECT_MAX, check_frame_overlap, preview_frame, run_frame_job, write_frame,
+    write_frame_with_history_timeout,
+};
 pub use identity::{LoadIdentity, LoadSession, find_session};
 pub use input_stats::InputStats;
-pub use inputs::{JobOutcome, preview_replacement, run_job};
+pub use inputs::{JobOutcome, preview_overlap, preview_replacement, run_job};
 pub use job::{Job, JobOptions, JobReport, record_refusal};
 pub use open::OpenLoad;
 pub use pacer::{ArchiverStalled, HISTORY_TIMEOUT, Pacer};

@@ -7,11 +7,15 @@ use stoa_client::{Client, Group};
 use stoa_env::{BootTime, Clock, RealClock, Transport};
 use stoa_files::Remote;
 use stoa_protocol::checks::{CheckResults, Checker};
+use stoa_protocol::consequence::Accepted;
 use stoa_protocol::limits::EVENT_FUTURE_US_MAX;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::table_state::TableState;
 use stoa_protocol::{FeatureGroup, Wire};
 
+use super::frames::is_small;
+use super::identity::format_options;
+use super::overlap::{OverlapCheck, Shape};
 use super::reading::{read_on_a_thread, run_blocking};
 use super::removals::MissingFeatures;
 use super::repeat::Repeat;
@@ -33,6 +37,7 @@ pub struct OpenLoad<T: Transport> {
     pub(super) table: Option<TableInput>,
     /// When opening it began.
     pub(super) opened: BootTime,
+    shape: Shape,
     name: String,
     set: PartitionSet,
     open: Arc<Opener>,
@@ -79,9 +84,10 @@ impl<T: Transport> OpenLoad<T> {
     /// # Errors
     /// As [`Self::open`].
     pub async fn of_frame(group: &Group<T>, frame: &Frame, request: &LoadRequest) -> Result<Self, LoadFailure> {
+        let shape = if is_small(frame, request) { Shape::Live } else { Shape::Batch };
         let (frame, name) = (frame.clone(), request.file.clone());
         let open = move |group: &_, options| SourceFile::of_frame(frame.clone(), &name, group, options);
-        Self::open_with(group.clone(), request, Arc::new(open)).await
+        Ok(Self { shape, ..Self::open_with(group.clone(), request, Arc::new(open)).await? })
     }
 
     /// Like [`Self::open`], for the table at `request.file`.
@@ -131,6 +137,7 @@ impl<T: Transport> OpenLoad<T> {
             request: request.clone(),
             table: None,
             opened,
+            shape: if source.table().is_some_and(|read| read.since.is_some()) { Shape::Batch } else { Shape::Export },
             name,
             set,
             open,
@@ -204,6 +211,33 @@ impl<T: Transport> OpenLoad<T> {
     /// Its share of a job's identity. Aggregates would count a renamed file again, because it has another session.
     pub(super) fn content(&self) -> Vec<u8> {
         (self.digest, self.group().has_aggregates().then(|| self.name.clone())).to_bytes()
+    }
+
+    /// What decides its events, whatever its name is.
+    pub(super) fn events_digest(&self) -> Vec<u8> {
+        let mut bytes = (self.digest, self.request.at_us).to_bytes();
+        format_options(&self.request.map, &self.request.text).iter().for_each(|option| option.put(&mut bytes));
+        bytes
+    }
+
+    /// Whether it has the same events as another input, but would be written in another session.
+    pub(super) fn is_renamed_copy_of(&self, other: &Self) -> bool {
+        let has_rows =
+            || self.source.column_chunks().is_ok_and(|mut chunks| chunks.any(|of| of.is_ok_and(|of| !of.is_empty())));
+        self.digest == other.digest && self.name != other.name && has_rows()
+    }
+
+    /// See [`OverlapCheck::run`]. A resumed load is not checked, because it would find its own events.
+    pub(super) async fn check_overlap(
+        &self,
+        accepted: Accepted,
+        progress: Arc<dyn Progress>,
+    ) -> Result<Option<String>, LoadFailure> {
+        if self.session.is_known {
+            return Ok(None);
+        }
+        let Self { group, request, source, shape, .. } = self;
+        Box::pin(OverlapCheck { group, request, source: source.clone(), shape: *shape, accepted, progress }.run()).await
     }
 
     /// The upper half of its sessions, if it may be written more than once.

@@ -1,70 +1,240 @@
-//! Refuses to load events that would count twice.
+//! Finds the events of an input that aggregates would count twice, before any is written.
 //!
 //! With event IDs, those are the events of a period whose IDs their key has forgotten.
 //!
-//! Without, they are those of a period that a Kafka source has counted. A row shows only the time of its key's newest
-//! event. If that is within the input's period, the two overlap. If it is later for every key, they may still overlap,
-//! and the load gets a note.
+//! Without, a row shows only its key's newest event. The input overlaps if that event is within its period, and the key
+//! has one in the input that is no later. Streams deliver late events like that too, so a [`Shape::Batch`] overlaps only
+//! if it has that very event. If all keys have later events, only the load records can show a repeat.
 
-use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use stoa_client::{Group, ScanError, WriteError};
 use stoa_env::Transport;
-use stoa_protocol::ErrorClass;
+use stoa_protocol::consequence::{Accepted, ConsequenceKind};
 use stoa_protocol::key_status::KeyStatus;
+use stoa_protocol::loads::LoadOutcome;
+use stoa_protocol::scan::SCAN_KEYS_MAX;
+use stoa_protocol::stored_rows::Cell;
 use stoa_protocol::text::timestamp;
+use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, FeatureGroup};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::job::{RECORD_LIMIT, refused};
+use super::consequences::consequence;
+use super::job::RECORD_LIMIT;
 use super::reading::{Item, read_on_a_thread, run_blocking};
+use super::repeat::{generations_of, replaced_since};
 use super::run::{check_chunks, partitions_of, read_batches};
 use super::session_writer::BATCH_DEADLINE;
-use super::{Batcher, LoadError, LoadFailure, OpenLoad, Progress, ReadyBatch, SourceFile};
+use super::{Batcher, ColumnChunk, JobOptions, LoadFailure, LoadRequest, Progress, ReadyBatch, SourceFile, details};
 
 /// Enough keys to include some that have been idle since the input's period.
 const KEYS_MAX: usize = 10_000;
+/// The events that are compared with stored ones, which bounds memory if all have the same time.
+const COMPARED_MAX: usize = 100_000;
 const CONCURRENT_BATCHES_MAX: usize = 8;
 
-/// Returns a note if an overlap can be neither shown nor ruled out.
-pub(super) async fn check<T: Transport>(
-    input: &OpenLoad<T>,
-    progress: Arc<dyn Progress>,
-) -> Result<Option<String>, LoadFailure> {
-    let group = input.group();
-    // A resumed load would find its own events.
-    if !group.has_aggregates() || input.session().is_known {
-        return Ok(None);
-    }
-    if group.has_event_id() {
-        return check_ids(input, progress).await.map(|()| None);
-    }
-    let Ok(found) = input.group.client().sources(None, RECORD_LIMIT).await else {
-        return Ok(Some("could not check whether a source has already counted these events".into()));
-    };
-    let Some(source) = found.sources.iter().find(|of| of.group == group.id && !of.partitions.is_empty()) else {
-        return Ok(None);
-    };
-    let (name, file) = (source.definition.full_name(), input.source().clone());
-    let (keys, period) = run_blocking("check the file", move || sample(&file, &*progress)).await??;
-    let statuses = input.group.key_statuses(&keys, BATCH_DEADLINE).await.map_err(LoadFailure::Group)?;
-    if statuses.iter().any(|status| matches!(status, KeyStatus::Row(time_us) if period.contains(time_us))) {
-        let why = format!(
-            "nothing was written: it has the source {name}, and has already counted events from the period of {}, \
-             which would count twice. Load only the events from before the source's first one, or define an event_id. \
-             If these are different events, use --force",
-            input.request.file.display()
-        );
-        return Err(refused(group, why));
-    }
-    let may_overlap = statuses.iter().any(|status| matches!(status, KeyStatus::Row(time_us) if time_us > period.end()));
-    Ok(may_overlap.then(|| format!("without an event_id, any of these events that source {name} has read count twice")))
+const OTHER_REMEDIES: &str = "load all events with --replace, or add an event_id with `stoa rebuild`";
+
+/// What kind of input the events come in.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Shape {
+    /// A file or table, which has the events of a period.
+    Export,
+    /// A frame or the changes of a table, which may be part of a stream. Beside a source, it counts as an export.
+    Batch,
+    /// A batch of a few live events.
+    Live,
 }
 
-async fn check_ids<T: Transport>(input: &OpenLoad<T>, progress: Arc<dyn Progress>) -> Result<(), LoadFailure> {
-    let (group, file) = (&input.group, input.source().clone());
-    let batcher = Batcher::new(input.group(), &file.features(), &partitions_of(group)?, input.request.rows_per_batch)?;
-    let items = read_on_a_thread(move |send| read_batches(&file, batcher, &*progress, send))?;
+/// The check of one input.
+pub(super) struct OverlapCheck<'a, T: Transport> {
+    pub group: &'a Group<T>,
+    pub request: &'a LoadRequest,
+    pub source: Arc<SourceFile>,
+    pub shape: Shape,
+    pub accepted: Accepted,
+    pub progress: Arc<dyn Progress>,
+}
+
+/// Keys of an input with the times of their first events, and the time of its last event.
+struct Sample {
+    first_us: BTreeMap<Vec<u8>, i64>,
+    last_us: i64,
+}
+
+impl JobOptions {
+    pub(super) fn checks_overlap(&self, group: &FeatureGroup) -> bool {
+        let is_accepted = self.force || self.tolerance.accepted.contains(ConsequenceKind::CountTwice);
+        group.has_aggregates() && !self.replace && !is_accepted
+    }
+}
+
+impl<T: Transport> OverlapCheck<'_, T> {
+    /// Returns a note if an overlap with a source can be neither shown nor ruled out.
+    pub async fn run(&self) -> Result<Option<String>, LoadFailure> {
+        let group = self.group.definition();
+        if group.has_event_id() {
+            // Partitions refuse the live events whose IDs they cannot check.
+            return if self.shape == Shape::Live { Ok(None) } else { check_ids(self).await.map(|()| None) };
+        }
+        if group.event_time.is_none() && self.request.at_us.is_none() {
+            return Ok(None);
+        }
+        let Sample { first_us, last_us } = self.read(Sample::new(), Sample::add).await?;
+        let (keys, first_us): (Vec<_>, Vec<_>) = first_us.into_iter().unzip();
+        let statuses = match self.group.key_statuses(&keys, BATCH_DEADLINE).await {
+            // The write reports such an error.
+            Err(error) if error.class() == ErrorClass::Reject => return Ok(None),
+            statuses => statuses.map_err(LoadFailure::Group)?,
+        };
+        let rows = keys.into_iter().zip(first_us).zip(statuses).filter_map(|((key, first_us), status)| match status {
+            KeyStatus::Row(newest_us) if newest_us >= first_us => Some((key, newest_us)),
+            _ => None,
+        });
+        let (within, later): (BTreeMap<_, _>, BTreeMap<_, _>) = rows.partition(|(_, newest_us)| *newest_us <= last_us);
+        let source = if within.is_empty() && later.is_empty() { None } else { self.kafka_source().await };
+        let Some(&until_us) = within.values().max() else {
+            return Ok(source.map(|name| {
+                format!("without an event_id, any of these events that source {name} has read count twice")
+            }));
+        };
+        let file = self.request.file.display();
+        let found = format!(
+            "{file} overlaps the events that its keys have counted up to {}, which would count twice",
+            timestamp(until_us)
+        );
+        let message = match source {
+            Some(name) => {
+                format!("{found}. Load only the events from before the first one of source {name}, {OTHER_REMEDIES}")
+            }
+            None if self.shape == Shape::Export || self.has_copy(within).await? => {
+                format!("{found}. Leave out the counted events, {OTHER_REMEDIES}")
+            }
+            None => return Ok(None),
+        };
+        refuse(group, self.accepted, message).map(|()| None)
+    }
+
+    /// The name of a source that has written to the feature group.
+    async fn kafka_source(&self) -> Option<String> {
+        if self.shape == Shape::Live {
+            return None;
+        }
+        let sources = self.group.client().sources(None, RECORD_LIMIT).await.ok()?.sources;
+        let id = self.group.definition().id;
+        sources.iter().find(|of| of.group == id && !of.partitions.is_empty()).map(|of| of.definition.full_name())
+    }
+
+    /// Whether the input has the newest event of one of these keys, with the same time and values.
+    async fn has_copy(&self, newest_us: BTreeMap<Vec<u8>, i64>) -> Result<bool, LoadFailure> {
+        let collect = move |tied: &mut BTreeSet<(Vec<u8>, i64, u64)>, ColumnChunk { rows, .. }: &ColumnChunk| {
+            for (row, time_us) in rows.event_times.iter().enumerate() {
+                if tied.len() < COMPARED_MAX && newest_us.get(rows.keys.get(row)) == Some(time_us) {
+                    let values = hash_of(rows.columns.iter().map(|column| column.get(row)));
+                    tied.insert((rows.keys.get(row).to_vec(), *time_us, values));
+                }
+            }
+        };
+        let tied = self.read(BTreeSet::new(), collect).await?;
+        match self.stores_any(&tied).await {
+            Ok(found) => Ok(found),
+            // Only the times can be compared for a writer who may not read the values.
+            Err(error) if error.code() == Some(ErrorCode::Forbidden) => Ok(true),
+            // The write follows a new generation, or reports the error.
+            Err(error) if error.class() == ErrorClass::Reject => Ok(false),
+            Err(error) => {
+                let error = ErrorBody::new(error.code().unwrap_or(ErrorCode::NoQuorum), error.to_string());
+                Err(LoadFailure::Group(WriteError::Group { group: self.group.definition().full_name(), error }))
+            }
+        }
+    }
+
+    /// Each event is a key, a time and the hash of its values.
+    async fn stores_any(&self, events: &BTreeSet<(Vec<u8>, i64, u64)>) -> Result<bool, ScanError> {
+        let (client, group, features) = (self.group.client(), self.group.definition(), self.source.features());
+        let keys = Vec::from_iter(BTreeSet::from_iter(events.iter().map(|(key, ..)| key.as_slice())));
+        for keys in keys.chunks(SCAN_KEYS_MAX) {
+            let mut scan = client.scan_keys(group, &client.committed_position_of(group, keys).await?, keys);
+            while let Some(page) = scan.next().await? {
+                for row in page.rows.decode(scan.definition())? {
+                    let row = row?;
+                    let values = features.iter().map(|at| match &row.values.get(usize::from(*at))?.cell {
+                        Cell::Value(bytes) => Some(&**bytes),
+                        Cell::Unset | Cell::Null => None,
+                    });
+                    if events.contains(&(row.key.to_vec(), row.event.0, hash_of(values))) {
+                        return Ok(true);
+                    }
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    async fn read<S: Send + 'static>(
+        &self,
+        mut state: S,
+        visit: impl Fn(&mut S, &ColumnChunk) + Send + 'static,
+    ) -> Result<S, LoadFailure> {
+        let (source, progress) = (self.source.clone(), self.progress.clone());
+        let read = move || check_chunks(&source, &*progress, |chunk| visit(&mut state, chunk)).map(|_| state);
+        Ok(run_blocking("check the file", read).await??)
+    }
+}
+
+impl Sample {
+    fn new() -> Self {
+        Self { first_us: BTreeMap::new(), last_us: i64::MIN }
+    }
+
+    /// Keeps the keys whose events begin earliest, because those are the most likely to have been counted.
+    fn add(&mut self, ColumnChunk { rows, .. }: &ColumnChunk) {
+        for (row, &time_us) in rows.event_times.iter().enumerate() {
+            self.last_us = self.last_us.max(time_us);
+            match self.first_us.get_mut(rows.keys.get(row)) {
+                Some(first_us) => *first_us = time_us.min(*first_us),
+                None => _ = self.first_us.insert(rows.keys.get(row).to_vec(), time_us),
+            }
+        }
+        if self.first_us.len() > 2 * KEYS_MAX {
+            let mut all = Vec::from_iter(std::mem::take(&mut self.first_us));
+            all.sort_by_key(|(_, first_us)| *first_us);
+            self.first_us.extend(all.into_iter().take(KEYS_MAX));
+        }
+    }
+}
+
+/// Refuses inputs that a recorded load has written under another name. `digest` is their [`details::EVENTS_DIGEST`].
+pub(super) async fn check_records<T: Transport>(
+    group: &Group<T>,
+    digest: u64,
+    accepted: Accepted,
+) -> Result<(), LoadFailure> {
+    let (client, definition) = (group.client(), group.definition());
+    let loads = stoa_env::timeout(RECORD_LIMIT, client.loads(&definition.full_name())).await;
+    let same = loads.ok().and_then(Result::ok).unwrap_or_default().loads.into_iter().find(|load| {
+        let has_counted = load.outcome == LoadOutcome::Finished && load.counts.read > load.counts.bad;
+        has_counted && details::get(load, details::EVENTS_DIGEST) == Some(digest)
+    });
+    let Some(same) = same else { return Ok(()) };
+    if replaced_since(generations_of(client, definition).await?.as_ref(), same.updated_us) {
+        return Ok(());
+    }
+    let message = format!(
+        "the same events were loaded from {} at {}, and would count twice",
+        same.input,
+        timestamp(same.started_us)
+    );
+    refuse(definition, accepted, message)
+}
+
+async fn check_ids<T: Transport>(check: &OverlapCheck<'_, T>) -> Result<(), LoadFailure> {
+    let (group, source, progress) = (check.group, check.source.clone(), check.progress.clone());
+    let partitions = partitions_of(group)?;
+    let batcher = Batcher::new(group.definition(), &source.features(), &partitions, check.request.rows_per_batch)?;
+    let items = read_on_a_thread(move |send| read_batches(&source, batcher, &*progress, send))?;
     let batches = stream::unfold(items, |mut items| async move {
         loop {
             match items.next().await {
@@ -85,25 +255,20 @@ async fn check_ids<T: Transport>(input: &OpenLoad<T>, progress: Arc<dyn Progress
     let newest =
         checks.buffer_unordered(CONCURRENT_BATCHES_MAX).try_fold(None, |a, b| std::future::ready(Ok(b.max(a))));
     let Some(newest_us) = newest.await.map_err(LoadFailure::Group)? else { return Ok(()) };
-    let why = format!(
-        "nothing was written: events of {} up to {} could count twice, because their keys no longer remember the IDs of \
-         that period. Add them with `stoa history backfill`, and run `stoa rebuild`. If these are different events, use --force",
-        input.request.file.display(),
+    let message = format!(
+        "events of {} up to {} could count twice, because their keys no longer remember the IDs of that period. Add \
+             them with `stoa history backfill`, and run `stoa rebuild`",
+        check.request.file.display(),
         timestamp(newest_us)
     );
-    Err(refused(input.group(), why))
+    refuse(group.definition(), check.accepted, message)
 }
 
-/// Some keys of the input, and the range of all its event times.
-fn sample(file: &SourceFile, progress: &dyn Progress) -> Result<(Vec<Vec<u8>>, RangeInclusive<i64>), LoadError> {
-    let (mut keys, mut first_us, mut last_us) = (BTreeSet::new(), i64::MAX, i64::MIN);
-    check_chunks(file, progress, |chunk| {
-        for (row, &time_us) in chunk.rows.event_times.iter().enumerate() {
-            (first_us, last_us) = (first_us.min(time_us), last_us.max(time_us));
-            if keys.len() < KEYS_MAX {
-                keys.insert(chunk.rows.keys.get(row).to_vec());
-            }
-        }
-    })?;
-    Ok((Vec::from_iter(keys), first_us..=last_us))
+pub(super) fn refuse(group: &FeatureGroup, accepted: Accepted, message: String) -> Result<(), LoadFailure> {
+    let message = format!("{message}. Accept this only if they are different events");
+    Ok(accepted.check([&consequence(ConsequenceKind::CountTwice, group, None, message)])?)
+}
+
+fn hash_of<'a>(values: impl Iterator<Item = Option<&'a [u8]>>) -> u64 {
+    values.fold(0, |hash, value| xxh3_64_with_seed(value.unwrap_or_default(), hash ^ u64::from(value.is_some())))
 }

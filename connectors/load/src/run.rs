@@ -106,7 +106,7 @@ pub enum LoadFailure {
     /// A partition could not be asked for the session of an earlier run. Nothing was written.
     #[error("a partition could not be asked whether this load had already started, so nothing was written: {0}")]
     Session(WriteError),
-    /// The load would remove rows or values, and that was not accepted. No served row has changed.
+    /// The load would remove rows or values or count events twice, and that was not accepted. No served row has changed.
     #[error(transparent)]
     Unaccepted(#[from] stoa_protocol::consequence::Unaccepted),
     /// The file could not be read to its end.

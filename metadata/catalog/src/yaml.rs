@@ -170,6 +170,8 @@ fn write_group(out: &mut String, group: &GroupDefinition, about: Option<&About>,
     let options = Options::of(&group.features);
     if let Some(id) = &options.event_id {
         line(out, "event_id", &write_event_id(id, &group.features));
+    } else if group.features.iter().any(Feature::is_aggregate_state) {
+        line(out, "event_id", "none");
     }
     out.push_str("features:\n");
     let (writable, aggregates) = (writable_count(&group.features), aggregates_of(&group.features));

@@ -54,6 +54,8 @@ kinds! {
     Rebuild = 8, "rebuild";
     /// An input of a model changes its meaning.
     ChangeModelInputs = 9, "change-model-inputs";
+    /// Aggregates count events that they have probably counted before.
+    CountTwice = 10, "count-twice";
 }
 
 impl FromStr for ConsequenceKind {

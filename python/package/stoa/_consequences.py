@@ -17,6 +17,7 @@ Kind = Literal[
     "label-leak",
     "rebuild",
     "change-model-inputs",
+    "count-twice",
 ]
 Accept = Kind | Iterable[Kind]
 KINDS: tuple[Kind, ...] = get_args(Kind)

@@ -70,7 +70,8 @@ class Group(Handle[_native.Group]):
         Repeating an interrupted write resumes it. Repeating a completed write writes the rows again, unless it has a
         `name`. `progress` enables a progress bar for long writes, or is a callback that receives the phase, the rows
         done and the total rows. With aggregates, a file or a frame of over 1,000 rows is not written again either.
-        A smaller frame without a `name` is always sent in full, so aggregates without an `event_id` count it again.
+        Other input that overlaps the events of aggregates without an `event_id` raises `Unaccepted`, unless `accept`
+        has "count-twice".
 
         With `replace=True`, the frame replaces all rows in one switch. That raises `Unaccepted` if a feature would
         lose all of its values, or the number of rows would fall by more than the fraction `max_shrink` (default:

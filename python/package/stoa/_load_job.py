@@ -14,7 +14,7 @@ from . import _native
 from ._link import Link
 from ._reports import BadRow, CheckResult, WriteReport
 from ._write import WriteOptions, arguments_of, report_of, to_batch
-from .errors import InvalidInput
+from .errors import InvalidInput, Unaccepted
 
 if TYPE_CHECKING:
     from ._group import Group
@@ -60,6 +60,15 @@ class LoadToken:
 
     def check(self, batches: Iterable[Any], progress: Callable[[int], object] | None = None) -> Part:
         return self._read(batches, None, progress)
+
+    def find_overlap(self, frame: Any) -> Unaccepted | None:
+        """The refusal of events that would count twice. It must be called before any part is written."""
+        group = self.link.for_project(self.group).group(self.group)
+        try:
+            group.check_overlap(to_batch(group, frame, self.options), _arguments(self.options))
+        except Unaccepted as refusal:
+            return refusal
+        return None
 
     def write(self, batches: Iterable[Any], part: int, progress: Callable[[int], object] | None = None) -> Part:
         """Every attempt at a part must have the same rows in the same order. Attempts may overlap."""
@@ -131,13 +140,16 @@ class LoadJob:
         is_final = isinstance(error, InvalidInput) or "memory quota reached: " in str(error)
         self._job.abort(self._total, self._can_resume and not is_final)
 
-    def accept(self, checked: Iterable[Part]) -> None:
-        """Raises if rows are invalid, or a replacement does not fit or would clear a feature."""
+    def accept(self, checked: Iterable[Part], overlap: Unaccepted | None = None) -> None:
+        """Raises if rows are invalid or have an `overlap`, or a replacement does not fit or would clear a feature."""
         parts = list(checked)
         self._checked = whole = _sum(parts)
         self._total = replace(whole, rows_written=0, rows_expired=0)
         self._refuse_failed_checks()
         self._refuse_bad_rows()
+        # A repeat finds its own events.
+        if overlap and not (self.skipped or self._is_resumed):
+            raise overlap
         if all(part.survey for part in parts):
             self._preview = self._job.accept([part.survey for part in parts if part.survey])
 

@@ -167,7 +167,7 @@ class View(Handle[_native.View]):
         current_values: give all labels the current values of the feature groups without an event time, or of the
             listed ones.
         name: save the set, so that `Client.training_set` and a repeated call return the same rows.
-        accept: "label-leak" returns the set although a leak was detected. Otherwise that raises `Unaccepted`.
+        accept: "label-leak" or "count-twice". Otherwise a detected leak or copy of an event raises `Unaccepted`.
         accept_gaps: continue although a history has open gaps.
         wait: first wait until the archiver has every acknowledged write.
         memory_limit: for DuckDB, in bytes or as in "8GiB". Default: 4 GiB, or half of the machine's memory if less.
@@ -202,6 +202,7 @@ class View(Handle[_native.View]):
         strictly_before: bool = False,
         delay: timedelta | str | Mapping[Any, timedelta | str] | None = None,
         current_values: bool | Iterable[Any] = False,
+        accept: Accept = (),
         accept_gaps: bool = False,
         wait: bool = True,
         memory_limit: int | str | None = None,
@@ -225,6 +226,7 @@ class View(Handle[_native.View]):
 
         options = Options(
             as_served=as_served,
+            accept=accept,
             accept_gaps=accept_gaps,
             wait=wait,
             memory_limit=memory_limit,

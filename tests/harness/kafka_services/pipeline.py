@@ -89,6 +89,7 @@ class Pipeline:
         types = features or {"price": "Float64", "stock": "Int32"}
         columns = [{"name": name, "type": kind} for name, kind in types.items()]
         names = {"project": self.project, "name": "prices"}
+        group = {"event_id": "none"} | group if group and "aggregates" in group else group
         documents = [
             {"kind": "project", "name": self.project},
             {"kind": "entity", "name": "product", "keys": [{"name": "product_id", "type": "Int64"}]},

@@ -155,7 +155,8 @@ mod slow {
         let (home, ranking, source) = clusters().await?;
         join(&home, &ranking, &["--yes"]).await?.succeeded()?;
         let sales = "{kind: feature_group, project: shop, name: sales, version: 1, entity: item, event_time: at, \
-            features: [{name: units, type: Int64}], aggregates: [{name: orders, function: count, window: 1d}]}";
+            event_id: none, features: [{name: units, type: Int64}], \
+            aggregates: [{name: orders, function: count, window: 1d}]}";
         apply(&home, &[project("shop", MIRRORED), sales.to_owned()]).await?;
         let mirror = administrator(ranking.seeds(), &ranking.certs()).await?;
         streaming(&mirror).await?;

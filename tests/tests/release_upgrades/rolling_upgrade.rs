@@ -124,7 +124,7 @@ async fn change_rows(cluster: &LocalCluster, round: i64) -> anyhow::Result<()> {
     std::fs::write(cluster.dir().join("cities.csv"), format!("buyer_id,at,city,order_id,amount\n{cities}{complete}"))?;
     let erased = format!("buyer_id={round}");
     let commands: [&[&str]; 6] = [
-        &["load", "shop/orders@1", "orders.csv"],
+        &["load", "shop/orders@1", "orders.csv", "--force"],
         &["load", "shop/orders@1", "orders.csv"],
         &["load", "shop/unique_orders@1", "orders.csv"],
         &["load", "shop/profiles@1", "cities.csv", "--replace"],
@@ -144,7 +144,10 @@ async fn add_project(cluster: &LocalCluster, number: i64) -> anyhow::Result<()> 
     std::fs::write(cluster.dir().join(&file), include_str!("../../catalog/sales.yaml").replace("sales", &project))?;
     run(cluster, &["apply", &file]).await?.succeeded()?;
     let at = RealClock.wall().0 / 1_000_000;
-    std::fs::write(cluster.dir().join("orders.csv"), format!("buyer_id,at,amount\n1,{at},100\n1,{at},{number}\n"))?;
+    std::fs::write(
+        cluster.dir().join("orders.csv"),
+        format!("buyer_id,at,order_id,amount\n1,{at},1,100\n1,{at},2,{number}\n"),
+    )?;
     run(cluster, &["load", &group, "orders.csv"]).await?.succeeded()?;
 
     let mut keys = Rows::new(&["buyer_id"]);

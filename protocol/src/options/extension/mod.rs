@@ -9,7 +9,7 @@ mod set;
 use std::collections::BTreeMap;
 
 pub use self::set::{EXTENSIONS_BYTES_MAX, Extensions, field_names};
-use crate::model::about::{DefinitionId, Subject};
+use crate::model::about::{DefinitionId, FullName, Subject};
 use crate::model::catalog::Definition;
 use crate::model::item_kind::ItemKind;
 use crate::wire::codec::{DecodeError, Reader, Wire, get_list, put_list};
@@ -78,17 +78,28 @@ pub struct Extended<T> {
     pub base: T,
     /// Their extensions.
     pub extensions: ExtensionMap,
+    /// What the documents of its feature groups omit. Only a parser sets this, and it is never sent.
+    pub omissions: Vec<(FullName, Omission)>,
+}
+
+/// A field that a document may omit only if the catalog already has its default.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Omission {
+    /// The `event_id` of a feature group with aggregates.
+    EventId,
+    /// The `among` of the `most_frequent` aggregate with this name.
+    Among(String),
 }
 
 impl<T> Extended<T> {
     /// Combines the two parts.
     pub fn new(base: T, extensions: ExtensionMap) -> Self {
-        Self { base, extensions }
+        Self { base, extensions, omissions: Vec::new() }
     }
 
     /// Converts the base, and keeps the extensions.
     pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Extended<U> {
-        Extended::new(convert(self.base), self.extensions)
+        Extended { base: convert(self.base), extensions: self.extensions, omissions: self.omissions }
     }
 
     /// The form of a response. Without extensions it has the encoding of `T`.

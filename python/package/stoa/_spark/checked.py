@@ -18,7 +18,7 @@ from pyspark.sql import functions
 from .._load_job import LoadJob, LoadToken, Part
 from .._progress import Meter
 from .._write import WriteOptions
-from ..errors import InvalidInput
+from ..errors import InvalidInput, Unaccepted
 from . import shuffle
 from .columns import Columns
 from .credentials import Credentials
@@ -49,6 +49,7 @@ class _Summary:
     check: Part
     checksums: Checksums
     unit_sample: pa.Table | None
+    overlap: Unaccepted | None
 
 
 @contextmanager
@@ -61,7 +62,8 @@ def checked_frame(group: Group, frame: Any, options: WriteOptions, meter: Meter)
     # This checks only the names, since a column of nulls fits every type.
     header = token.check([pa.table([pa.nulls(1)] * len(frame.columns), frame.columns)])
     session, view = frame.sparkSession, f"stoa_{uuid4().hex}"
-    task = partial(_check_task, Credentials(group._link.settings), token, columns)
+    may_overlap = job.target.has_aggregates() and not any(map(options.get, ("replace", "force", "dry_run")))
+    task = partial(_check_task, Credentials(group._link.settings), token, columns, may_overlap=may_overlap)
     # Without a view, Spark Connect would analyze the plan for each job, and could miss the cache.
     columns.select(frame).mapInArrow(task, shuffle.SCHEMA).createTempView(view)
     try:
@@ -82,7 +84,9 @@ def checked_frame(group: Group, frame: Any, options: WriteOptions, meter: Meter)
             check_order(job.target, token, frame.columns, columns, pieces)
         checks.insert(0, replace(header, rows_read=0, rows_bad=0, bad=[], checks=[]))
         sums = sum((one.checksums for one in summaries), shuffle.checksums([]))
-        yield CheckedFrame(pieces, columns.signature(), checks, sums, meter)
+        rows = CheckedFrame(pieces, columns.signature(), checks, sums, meter)
+        rows.overlap = next((one.overlap for one in summaries if one.overlap), None)
+        yield rows
     finally:
         # This frees the cache. A failure must not hide the outcome of the load.
         with suppress(Exception):
@@ -91,6 +95,9 @@ def checked_frame(group: Group, frame: Any, options: WriteOptions, meter: Meter)
 
 class CheckedFrame:
     """`identity` and `parts` depend only on the rows, so that a load can be resumed on another Spark cluster."""
+
+    overlap: Unaccepted | None = None
+    """The refusal of events that the online store has counted."""
 
     def __init__(self, pieces: Any, signature: str, checks: list[Part], checksums: Checksums, meter: Meter) -> None:
         self._pieces, self.checks, self._checksums, self._meter = pieces, checks, checksums, meter
@@ -121,7 +128,12 @@ class CheckedFrame:
 
 
 def _check_task(
-    credentials: Credentials, token: LoadToken, columns: Columns, batches: Iterator[pa.RecordBatch]
+    credentials: Credentials,
+    token: LoadToken,
+    columns: Columns,
+    batches: Iterator[pa.RecordBatch],
+    *,
+    may_overlap: bool,
 ) -> Iterator[pa.RecordBatch]:
     packer, listed = Packer(TaskContext.get().partitionId()), 0
     with task_errors(), credentials.connect() as link:
@@ -133,7 +145,9 @@ def _check_task(
             listed += len(check.bad)
             if not (token.options.get("replace") or token.options.get("dry_run")):
                 check.survey = None
-            yield packer.result(pickle.dumps(_Summary(check, shuffle.checksums([chunk]), columns.unit_sample(rows))))
+            overlap = replace(token, link=link).find_overlap(rows) if may_overlap else None
+            summary = _Summary(check, shuffle.checksums([chunk]), columns.unit_sample(rows), overlap)
+            yield packer.result(pickle.dumps(summary))
             yield from packer.pack(chunk)
 
 

@@ -34,7 +34,7 @@ def write_spark(group: Group, frame: Any, options: WriteOptions, meter: Meter) -
         checked_frame(group, frame, options, meter) as rows,
         LoadJob(group, options, input=_INPUT, identity=rows.identity, started=started) as job,
     ):
-        job.accept(rows.checks)
+        job.accept(rows.checks, rows.overlap)
         if options.get("dry_run"):
             return job.finish(rows.checks)
         write = partial(_write_part, Credentials(group._link.settings), job.token)
@@ -44,7 +44,8 @@ def write_spark(group: Group, frame: Any, options: WriteOptions, meter: Meter) -
 def backfill_spark(group: Group, frame: Any, options: WriteOptions, meter: Meter) -> BackfillReport:
     from ..offline._writes.backfill import backfill_parts, replaces
 
-    checking: WriteOptions = _without(options, "max_shrink") | {"replace": replaces(group)}
+    # A backfill is compared with the history, not with the online store.
+    checking: WriteOptions = _without(options, "max_shrink") | {"replace": replaces(group), "force": True}
 
     @cache
     def check() -> WriteReport:

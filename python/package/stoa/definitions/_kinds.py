@@ -112,7 +112,7 @@ class Aggregate:
     of: str | None = None
     limit: int | None = None
     among: int | None = None
-    """The number of newest values that `most_frequent` considers."""
+    """The number of newest values that `most_frequent` considers, which a new one must state."""
     align: str | None = None
     """`last` lists with the same label hold the same events in the same order."""
     hop: timedelta | str | None = None
@@ -176,6 +176,7 @@ class FeatureGroup(_Versioned):
     aggregates: Sequence[Aggregate] | None = None
     checks: Sequence[Check] | None = None
     event_id: str | Sequence[str] | EventId | None = None
+    """The features that identify an event, or `"none"`. A new feature group with aggregates must state it."""
     event_time: str | EventTime | None = None
     ttl: timedelta | str | None = None
     on_expired: Literal["expire", "serve_last"] | None = None

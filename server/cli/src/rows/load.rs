@@ -79,7 +79,7 @@ pub struct LoadCommand {
     max_shrink: Option<f64>,
     #[command(flatten)]
     accept: AcceptArgs,
-    /// Load events even if they overlap a period that aggregates have counted.
+    /// Load events even if they overlap those that aggregates have counted, like `--accept count-twice`.
     #[arg(long)]
     force: bool,
     /// Write a completed load again even if that changes nothing, as Python does.
@@ -328,17 +328,17 @@ impl LoadCommand {
     }
 
     /// `None` if the load cannot be opened. The rest of a dry run needs no leaders, and no permission to write.
-    async fn estimate(
+    async fn try_open_all(
         &self,
         client: &Client<QuicTransport>,
         buckets: &Buckets,
         tables: &Tables,
-    ) -> Option<load::MemoryEstimate> {
+    ) -> Option<Vec<OpenLoad<QuicTransport>>> {
         let mut inputs = Vec::with_capacity(self.files.len());
         for (file, table) in self.files.iter().zip(&tables.inputs) {
             inputs.push(self.open(client, buckets, file, table.as_ref()).await.ok()?);
         }
-        load::MemoryEstimate::of_inputs(inputs, self.replace).await
+        Some(inputs)
     }
 
     fn tolerance(&self) -> Tolerance {
@@ -416,7 +416,13 @@ impl LoadCommand {
             }
             replaced = Some(load::preview_replacement(inputs, self.tolerance()).await?);
         }
-        let memory = if failed == 0 { self.estimate(client, buckets, &tables).await } else { None };
+        let mut memory = None;
+        if failed == 0
+            && let Some(inputs) = self.try_open_all(client, buckets, &tables).await
+        {
+            load::preview_overlap(&inputs, &self.job_options()).await?;
+            memory = load::MemoryEstimate::of_inputs(inputs, self.replace).await;
+        }
         let missing = if self.replace { "cleared" } else { "left unchanged" };
         // A single file whose columns do not match has nothing to show but the error.
         match self.json {

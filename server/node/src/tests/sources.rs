@@ -149,6 +149,7 @@ async fn a_retry_that_overlaps_the_first_attempt_gets_its_response() {
     let counted = shop!(
         "event_time: at
 features: [{name: number, type: Int64}]
+event_id: none
 aggregates: [{name: events, function: count, window: 1h}]
 "
     );

@@ -52,7 +52,8 @@ pub(crate) async fn formed_at(version: u32) -> Cluster {
 
 #[tokio::test]
 async fn aggregates_are_applied_and_restored_only_from_their_cluster_version() {
-    let text = concat!(shop!(), "event_time: at\naggregates: [{name: events, function: count, window: 1h}]");
+    let text =
+        concat!(shop!(), "event_time: at\nevent_id: none\naggregates: [{name: events, function: count, window: 1h}]");
     let definitions = stoa_definitions::parse_definitions("catalog", text).unwrap();
     let entry = |definition| CatalogEntry { definition, group: None, about: None, grants: vec![], keys: vec![] };
     let entries = definitions.iter().cloned().map(entry).collect();

@@ -221,7 +221,8 @@ async fn a_large_batch_for_the_most_aggregates_with_long_filters_is_accepted() {
     let others = String::from_iter((0..30).map(|value| format!(" OR x = {value}.25")));
     let each = (0..128)
         .map(|at| format!("{{name: c{at}, function: count, window: 1h, hop: 1h, filter: 'x > {at}.5{others}'}}"));
-    let lab = Lab::with(&events("", &format!("aggregates: [{}]", Vec::from_iter(each).join(", ")))).await;
+    let lab =
+        Lab::with(&events("", &format!("event_id: none, aggregates: [{}]", Vec::from_iter(each).join(", ")))).await;
     let now = now_us();
     lab.send(&Principal::Node, lab.events((0..8_192).map(|value| (now, value)))).await.unwrap();
 }
@@ -240,8 +241,8 @@ async fn an_old_event_does_not_tell_a_writer_whether_its_personal_id_is_stored()
 
 #[tokio::test]
 async fn a_memory_quota_limits_the_definitions_that_a_rebuild_adds() {
-    let lab =
-        Lab::with(&events("quota: {memory_mib: 16}", "aggregates: [{name: c, function: count, window: 1d}]")).await;
+    let fields = "event_id: none, aggregates: [{name: c, function: count, window: 1d}]";
+    let lab = Lab::with(&events("quota: {memory_mib: 16}", fields)).await;
     let mut state = ClusterMetadata::clone(&lab.cluster.node(1).state());
     let plain = state.catalog.group(lab.group.id).unwrap().definition.clone();
     let described = |name| Definition::Group(GroupDefinition { name, description: "x".repeat(1_000), ..plain.clone() });

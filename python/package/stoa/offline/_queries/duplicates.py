@@ -1,8 +1,9 @@
-"""Handles duplicate events in a join. Those with an event ID are left out, and others cause a warning."""
+"""Handles duplicate events in a join. Those with an event ID are left out, and others are reported."""
 
 import warnings
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
+from ..._reports import Consequence
 from .._engines.engine import Engine
 from .._tables.schema import GroupSpec
 from .events import STREAM, over_copies
@@ -34,16 +35,34 @@ def warn_if_unchecked(engine: Engine, spec: GroupSpec, keys: Sequence[str], ids:
         )
 
 
-def warn_if_overlapping(engine: Engine, spec: GroupSpec, keys: Sequence[str], events: str) -> None:
-    """A backfill cannot know what is written after it. `events` has one row per origin."""
+def count_copies(engine: Engine, keys: Sequence[str], events: str) -> int:
+    """Counts the backfilled events that were also written online, without IDs. `events` has one row per origin.
+
+    A backfill cannot know what is written after it.
+    """
     [(count,)] = engine.fetch(f"""
         SELECT count(*) FROM (
             SELECT 1 AS _found FROM {events} e GROUP BY {", ".join(keys)}, _event
             HAVING min(_order) < 0 AND max(_order) > 0 AND min({STREAM}) <> max({STREAM})) e""")
-    if count:
-        warnings.warn(
-            f"{spec.name}: {count:,} backfilled events have the same key and time as events that were written online, "
-            f"and probably count twice. Add an event_id with `stoa rebuild {spec.name} -f FILE`, or run "
-            "`stoa history undo-backfill` and backfill only the earlier events",
-            stacklevel=2,
+    return int(count)
+
+
+def counted_twice(copies: Mapping[str, int]) -> list[Consequence]:
+    """`copies` has the results of `count_copies` by feature group."""
+    return [
+        Consequence(
+            "count-twice",
+            f"group {name}",
+            count,
+            f"{count:,} backfilled events have the same key and time as events that were written online, and probably "
+            f"count twice. Add an event_id with `stoa rebuild {name} -f FILE`, or run `stoa history undo-backfill` and "
+            "backfill only the earlier events",
         )
+        for name, count in copies.items()
+        if count
+    ]
+
+
+def warn_about_copies(copies: Mapping[str, int]) -> None:
+    for consequence in counted_twice(copies):
+        warnings.warn(str(consequence), stacklevel=2)

@@ -14,7 +14,7 @@ from .._tables.files import DataFile
 from .._tables.pins import FeatureSet, Pin, feature_sets, files_by_event_time
 from .._tables.schema import FeatureSpec
 from .aggregates import without_reloaded
-from .duplicates import later_copies, warn_if_overlapping
+from .duplicates import count_copies, later_copies, warn_about_copies
 from .events import IS_EVENT, has_id, id_columns, origin_of
 from .selection import Selection
 
@@ -106,7 +106,7 @@ class HistoryQuery:
             SELECT {keys}, _event_time, _event, _origin, _order, _supplied, _deleted, _order AS _head, 1 AS _rank
             FROM (SELECT *, {earlier} AS _earlier FROM {rows} h) h WHERE _earlier IS NULL""")
         if not self._ids and any(not one.at_us for one in self._table.state.backfills):
-            warn_if_overlapping(engine, spec, self._keys, events)
+            warn_about_copies({spec.name: count_copies(engine, self._keys, events)})
         return events
 
     def _without_repeated_ids(self, events: str) -> str:

@@ -1,4 +1,4 @@
-"""Finds periods that a backfill or refill would count twice, in feature groups without event IDs."""
+"""Finds periods that a backfill, refill or offline write would count twice, in feature groups without event IDs."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -7,10 +7,12 @@ from datetime import datetime, timedelta
 from ..._values import microseconds
 from ...errors import Conflict, InvalidInput
 from .._engines.duckdb import DuckDB
-from .._tables.segments import Segments
+from .._tables.segments import START_US, Segments, Span
 from .._tables.state import BLOCK_ROWS, State, first_order_of
 from .._tables.table import Table
 from .events import IS_EVENT, STREAM, Wanted, event_rows
+
+BACKFILLED_EVENTS: Wanted = {IS_EVENT: [Span(START_US, 0)]}
 
 _FORCE = "use force=True (--force)"
 
@@ -55,6 +57,16 @@ def find_overlap(engine: DuckDB, keys: Iterable[str], new: str, existing: str) -
         SELECT epoch_us(min(_first)), epoch_us(min(_last)), count(*), max(_order)
         FROM added, (SELECT min(_event_time) AS _first, max(_event_time) AS _last FROM others)
         WHERE _event_time BETWEEN _first AND _last""")
+    return Overlap(_exact_time(first_us), _exact_time(last_us), events, order) if events else None
+
+
+def find_copies(engine: DuckDB, keys: Iterable[str], fields: Iterable[str], new: str, existing: str) -> Overlap | None:
+    """Like `find_overlap`, but finds only the events with the same key, time and fields as an existing one."""
+    same = [f"n.{name} = e.{name}" for name in map(engine.quote, [*keys, "_event_time"])]
+    same += [f"n.{name} IS NOT DISTINCT FROM e.{name}" for name in map(engine.quote, fields)]
+    [(first_us, last_us, events, order)] = engine.fetch(f"""
+        SELECT epoch_us(min(_event_time)), epoch_us(max(_event_time)), count(*), max(_order)
+        FROM {new} n SEMI JOIN {existing} e ON {" AND ".join(same)}""")
     return Overlap(_exact_time(first_us), _exact_time(last_us), events, order) if events else None
 
 

@@ -6,8 +6,10 @@ from typing import Any
 
 import pyarrow as pa
 
+from ..._consequences import require
 from ..._progress import Meter
 from .._engines.duckdb import DuckDB
+from .._queries.duplicates import counted_twice
 from .._queries.visibility import Visibility
 from .._tables.outages import reported_gaps
 from .._tables.pins import Pin
@@ -36,9 +38,10 @@ def compute(
         if visibility.as_served:
             # Only now can its warnings count the rows.
             view = with_earlier_ttls(view, tables, job, visibility)
-        counts = job.join(view, pins, visibility).report
+        joined = job.join(view, pins, visibility)
+        require(counted_twice(joined.copies), options.accept)
         gaps = {group: reported_gaps(table) for group, table in tables.items() if table.state.gaps}
-        report = ScoringReport.of(view["name"], at_us, query.groups, counts, gaps)
+        report = ScoringReport.of(view["name"], at_us, query.groups, joined.report, gaps)
         rows = job.result(None, None)
         if options.spark is None:
             parts = (part.drop_columns(TIME_COLUMN) for part in rows._parts())

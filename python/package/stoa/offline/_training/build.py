@@ -21,6 +21,7 @@ from ..._terminal import print_line, print_text
 from ..._view import View
 from ...errors import Conflict, Forbidden, InvalidInput, NotFound
 from .._erasure.pending_erasures import hide_erased
+from .._queries.duplicates import counted_twice
 from .._queries.visibility import INSTANT_US, Visibility, delay_of_flags
 from .._tables.locate import current_tables, reported_table, statuses_of
 from .._tables.outages import outages_of, reported_gaps
@@ -109,12 +110,13 @@ def build(link: Link, view: View, labels: Any, time: str, options: Options) -> A
         # The join may have moved to a newer version of a table.
         _check_retention(tables, job, visibility)
         leaks = leaks_of(definition, joined.report, own_rows_group(labels, definition, time, visibility), visibility)
-        require(leaks, options.accept)
+        consequences = leaks + counted_twice(joined.copies)
+        require(consequences, options.accept)
         # Warnings come before saving, so that one that is turned into an error leaves the name free.
         _warn(job.diagnose(pins, visibility)._null_warnings(), name, stacklevel=4)
         if name:
             own = [table for group, table in tables.items() if group.partition("/")[0] == name.partition("/")[0]]
-            recipe = Recipe.of(definition | {"accepts_leaks": bool(leaks)}, time, visibility, pins, joined)
+            recipe = Recipe.of(definition | {"accepts_leaks": bool(consequences)}, time, visibility, pins, joined)
             named.save(link, name, replace(recipe, source=source), job, [*own, *tables.values()][0])
         return _result(link, job, definition, name, source)
 
@@ -280,9 +282,10 @@ def _rejoin(link: Link, name: str, recipe: Recipe, current: Mapping[str, Any], j
     joined = job.join(recipe.view, pins, recipe.visibility)
     erased = recipe.verify(name, tables, joined, job.table.first_us)
     report = job.diagnose(pins, recipe.visibility)
-    # Earlier releases saved a set with a leak without asking.
-    leaks = [] if recipe.view.get("accepts_leaks") else leaks_of(recipe.view, report, None, recipe.visibility)
-    _warn([*(leak.message for leak in leaks), *report._null_warnings()], name, stacklevel=5)
+    found = [leak.message for leak in leaks_of(recipe.view, report, None, recipe.visibility)]
+    found += map(str, counted_twice(joined.copies))
+    # Earlier releases saved a set with a leak or with copies without asking.
+    _warn([*([] if recipe.view.get("accepts_leaks") else found), *report._null_warnings()], name, stacklevel=5)
     result = _result(link, job, recipe.view, name, recipe.source)
     result._erased_groups = erased
     return result

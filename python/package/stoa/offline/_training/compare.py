@@ -20,6 +20,7 @@ from ..._terminal import join_lines, print_line, print_text
 from ...errors import InvalidInput
 from .._engines.duckdb import DuckDB
 from .._erasure.pending_erasures import hide_erased
+from .._queries.duplicates import warn_about_copies
 from .._queries.visibility import Visibility
 from .._tables.locate import current_tables
 from .._tables.pins import Pin
@@ -196,6 +197,7 @@ class _Part:
         with closing(DuckDB(meter=meter)) as engine:
             loaded = LabelTable.of(engine, engine.load([pa.table(labels)], count))
             joined = join(engine, self._definition, {self.spec.name: pin}, loaded, Visibility(as_served), details=True)
+            warn_about_copies(joined.copies)
             return pa.concat_tables(engine.read(f"SELECT * FROM {joined.relation} ORDER BY _row", KEYS_MAX))
 
     def _cause(

@@ -10,7 +10,7 @@ With chained lookups, the first two steps run in rounds. The same projection giv
 
 import textwrap
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import groupby, pairwise
 from typing import Any, NamedTuple
 
@@ -20,7 +20,7 @@ from ..._terminal import join_lines
 from .._engines.engine import NARROW_TYPES, Engine, bytes_of, same_keys
 from .._queries.aggregates import above_marks, aggregate, events_of, needed_events, without_reloaded
 from .._queries.arrival_order import replay
-from .._queries.duplicates import later_copies, warn_if_overlapping, warn_if_unchecked
+from .._queries.duplicates import count_copies, later_copies, warn_if_unchecked
 from .._queries.events import IS_EVENT, has_id, id_columns, origin_of
 from .._queries.returned_rows import returned_events, with_returned
 from .._queries.selection import Selection
@@ -139,6 +139,8 @@ class Joined:
     """A checksum of which rows were chosen. It is the same on every engine."""
     nulls: dict[str, int]
     """By stored feature."""
+    copies: dict[str, int] = field(default_factory=dict)
+    """By feature group: how many events probably count twice. As-served values have no backfilled events."""
 
 
 def join(
@@ -232,7 +234,8 @@ def _join_view(
             chosen[role] = sources[role.group].look_up(keyed, key, positions, 0.9 / len(roles))
         if links:
             engine.drop(keyed)
-    return _Projection(engine, labels, chosen, view["columns"], details=details).run(view)
+    joined = _Projection(engine, labels, chosen, view["columns"], details=details).run(view)
+    return replace(joined, copies={source.name: source.copies for source in sources.values()})
 
 
 def features_of(view: Mapping[str, Any]) -> dict[str, FeatureSpec]:
@@ -268,7 +271,7 @@ class _Source:
         self._visibility, self._details = visibility, details
         self._as_served = as_served = visibility.as_served
         self._lag_us, is_current = visibility.lag_us(spec.name), spec.name in visibility.current
-        self.features = spec.features
+        self.features, self.copies = spec.features, 0
         self._read_time = f"CAST({visibility.now_us} AS BIGINT)" if is_current else "l._time"
         self.name, self.has_aggregates, self.is_current = spec.name, bool(spec.aggregates), is_current
         self.may_leak = (self.has_aggregates or not self._lag_us) and not (as_served or is_current)
@@ -460,7 +463,7 @@ class _Source:
         for labels, events in buckets:
             needed = needed_events(engine, self._keys, labels, events, max(one.span_us for one in aggregates))
             if has_backfills and not (spec.event_id or self._as_served):
-                warn_if_overlapping(engine, spec, self._keys, needed)
+                self.copies += count_copies(engine, self._keys, needed)
             parts.append(aggregate(engine, spec, self._keys, aggregates, labels, needed, as_served=self._as_served))
             engine.drop(needed)
         relation = engine.store(" UNION ALL ".join(f"SELECT * FROM {part}" for part in parts))

@@ -19,6 +19,7 @@ from typing import Any, Unpack
 from ... import _native
 from ..._client import Client
 from ..._columns import is_arrow_stream, is_spark_frame, repeatable
+from ..._consequences import kinds_of
 from ..._group import Group
 from ..._loads import Mode, recording
 from ..._program import ProcessResult
@@ -38,8 +39,8 @@ from ..._write import (
 )
 from ...errors import BadRows, Conflict, Forbidden, InvalidInput, StoaError
 from .._engines.duckdb import DuckDB, background_memory
-from .._queries.events import IS_EVENT, event_rows
-from .._queries.overlap import Overlap, find_overlap, trained_events
+from .._queries.events import event_rows
+from .._queries.overlap import BACKFILLED_EVENTS, Overlap, find_overlap, trained_events
 from .._tables.backfill_part import BackfillPart as BackfillPart
 from .._tables.backfill_part import BackfillToken as BackfillToken
 from .._tables.backfill_part import PartWriter, digest_of
@@ -47,7 +48,7 @@ from .._tables.files import DataFile
 from .._tables.locate import current_tables, is_archiving, statuses_of
 from .._tables.pins import overlaps
 from .._tables.row_hash import MODULUS
-from .._tables.segments import END_US, START_US, Span
+from .._tables.segments import END_US, START_US
 from .._tables.state import BLOCK_ROWS, Backfill, State, first_order_of
 from .._tables.table import CommitConflict, Table
 from .conversion import CommandLineResult, CompletedBefore, Start, convert_file
@@ -250,7 +251,9 @@ def _run_attempts(
         raise Forbidden(f"a backfill needs permission to write to {group.name}; ask the owner of its project")
     with closing(meter):
         # A backfill needs the archiver only to create the table. If one is running, overlap checks see all events.
-        wait = not status["location"] or (_checks_overlap(group, native, options) and is_archiving(status))
+        # A target has already waited for it.
+        needs_events = _checks_overlap(group, native, options) and not isinstance(group, Target)
+        wait = not status["location"] or (needs_events and is_archiving(status))
         table = current_tables(group._link, [group.name], wait=wait, meter=meter)[group.name]
         for _ in range(_ATTEMPTS_MAX):
             erasures = table.state.erasures
@@ -264,9 +267,8 @@ def _run_attempts(
 
 
 def _checks_overlap(group: Group, native: _native.Group, options: WriteOptions) -> bool:
-    """As online, writes to an offline-only feature group are new events."""
-    is_exempt = isinstance(group, Target) or options.get("force") or native.definition().get("event_id")
-    return native.has_aggregates() and not is_exempt
+    is_accepted = options.get("force") or "count-twice" in kinds_of(options.get("accept"))
+    return native.has_aggregates() and not (native.has_event_id() or replaces(group) or is_accepted)
 
 
 def _check_request(group: Group, options: WriteOptions) -> None:
@@ -433,10 +435,14 @@ class Attempt:
         period = [(min(bounds), max(bounds))] if bounds else []
         if others := [file for file in table.files if overlaps(file, "_event_time", period)]:
             with closing(DuckDB(background_memory())) as engine:
-                new = event_rows(engine, table, {IS_EVENT: [Span(START_US, 0)]}, files=files)
-                existing = event_rows(engine, table, trained_events(state), files=others)
-                if found := find_overlap(engine, self.spec.keys, new, existing):
-                    raise found.refusal(self.spec.name, self.remedy(found))
+                self._compare_events(engine, state, files, others)
+
+    def _compare_events(self, engine: DuckDB, state: State, new: list[DataFile], others: list[DataFile]) -> None:
+        """Raises if the events of the new files could count twice."""
+        added = event_rows(engine, self.table, BACKFILLED_EVENTS, files=new)
+        existing = event_rows(engine, self.table, trained_events(state), files=others)
+        if found := find_overlap(engine, self.spec.keys, added, existing):
+            raise found.refusal(self.spec.name, self.remedy(found))
 
     def _stored_files(self) -> set[str]:
         return {entry.path for entry in self.table.storage.list() if f"/{self._prefix}" in entry.path}

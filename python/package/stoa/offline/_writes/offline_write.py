@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
+from os import PathLike
 from pathlib import Path
 from typing import Any, cast
 from uuid import uuid4
@@ -23,11 +24,15 @@ from ..._reports import Consequence, WriteReport
 from ..._terminal import print_text
 from ..._write import WriteOptions, arguments_of, is_direct, options_of, time_of
 from ...errors import BadRows, Conflict, InvalidInput, Unavailable
+from .._engines.duckdb import DuckDB
+from .._queries.events import IS_EVENT, event_rows
 from .._queries.live_rows import count_live, count_with_values
+from .._queries.overlap import BACKFILLED_EVENTS, find_copies, find_overlap
 from .._tables.files import DataFile
 from .._tables.locate import current_tables, is_archiving, statuses_of
 from .._tables.pins import files_of_span, overlaps
 from .._tables.row_hash import MODULUS, hash_rows
+from .._tables.schema import ORIGIN
 from .._tables.segments import END_US, START_US, Segments, span_of_block
 from .._tables.state import Backfill, State
 from .._tables.switch import has_later_rows, last_change_us, with_load
@@ -74,7 +79,8 @@ def write(group: Group, source: Any, options: WriteOptions, meter: Meter) -> Wri
     """`Group.write` for an offline-only feature group."""
     target = _OfflineGroup(group, options, meter)
     target.is_load = not is_direct(source, options)
-    # As online, each small write to aggregates has new events.
+    target.is_export = isinstance(source, str | PathLike) and target.mode != "changes"
+    # As online, a small write to aggregates is never a retry.
     target.is_new = not target.is_load and target._open().has_aggregates()
     if isinstance(source, list | tuple) and not source:
         return target.run(partial(_add_batches, target, []), "a frame")
@@ -100,7 +106,7 @@ def run_command(client: Client, job: Mapping[str, Any]) -> int:
     options = options_of(job)
     options["on_bad"] = "abort" if job["on_bad"] == "abort" else "skip"
     target, files = _OfflineGroup(group, options, Meter(not job["json"])), job["files"]
-    target.is_load = True
+    target.is_load, target.is_export = True, target.mode != "changes"
     if len(files) > 1 and (job.get("changes") or job.get("table_version") is not None):
         raise InvalidInput("--changes and --table-version take a single Delta table")
     started, each = time.monotonic(), [FileReport(file, _SKIPPED, 0.0) for file in files if len(files) > 1]
@@ -136,6 +142,8 @@ class _OfflineGroup(Target):
         super().__init__(group._link, group.name, group._opener)
         self.mode = "replace" if options.get("replace") else "changes" if options.get("changes") else "merge"
         self.meter, self.is_new, self.is_overwritten, self.is_load = meter, False, False, False
+        self.is_export = False
+        """Whether the input has the events of a period. Any other may be part of a stream, which has late events."""
         self.replaced: dict[str, int] | None = None
         # The conversion checks how many rows a load of changes removes.
         own = ("replace", "at") if self.mode == "changes" else ("replace", "max_shrink", "at")
@@ -246,6 +254,26 @@ class _Load(Attempt):
         has_same_effect = not self._replaces or any(switch.at_us == last_us for switch in state.switches[-1:])
         has_same_effect &= not has_later_rows(state)
         return has_same_effect and any((one.at_us, one.rows) == (last_us, rows) for one in same)
+
+    def _compare_events(self, engine: DuckDB, state: State, new: list[DataFile], others: list[DataFile]) -> None:
+        spec, counted = self.spec, {IS_EVENT: Segments(state).recoverable()}
+        written = (one for one in spec.features if one.position not in spec.aggregates and one.name != ORIGIN)
+        fields = [spec.columns[one.identity].name for one in written]
+        added = event_rows(engine, self.table, BACKFILLED_EVENTS, fields, new)
+        existing = event_rows(engine, self.table, counted, fields, others)
+        if self._target.is_export:
+            found = find_overlap(engine, spec.keys, added, existing)
+        else:
+            found = find_copies(engine, spec.keys, fields, added, existing)
+        if found:
+            message = (
+                f"it already has events from {found.first} to {found.last}, and {found.events:,} more from that period "
+                "would count twice. Leave them out, load all events with --replace, or add an event_id with "
+                "`stoa rebuild`. Accept this only if they are different events"
+            )
+            require(
+                [Consequence("count-twice", f"group {spec.name}", found.events, message)], self._options.get("accept")
+            )
 
     def _recognize_retry(self, total: BackfillPart) -> None:
         """Compares the rows with the last load's, because a new load time or a compaction changes the fingerprint."""

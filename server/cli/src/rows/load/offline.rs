@@ -10,13 +10,14 @@ impl LoadCommand {
     pub(super) fn load_offline(&self) -> anyhow::Result<u8> {
         let mut job = python::job("load", &self.reading)?;
         let on_bad = self.on_bad.to_possible_value().map(|value| value.get_name().to_owned());
-        let options: [(&str, Value); 14] = [
+        let options: [(&str, Value); 15] = [
             ("group", json!(self.group)),
             ("files", serde_json::to_value(&self.files)?),
             ("name", json!(self.name)),
             ("replace", json!(self.replace)),
             ("max_shrink", json!(self.max_shrink)),
             ("accept", serde_json::to_value(&self.accept)?["accept"].take()),
+            ("force", json!(self.force)),
             ("dry_run", json!(self.dry_run)),
             ("on_bad", json!(on_bad)),
             ("bad_rows", serde_json::to_value(&self.bad_rows)?),
