@@ -106,6 +106,27 @@ def test_a_corrected_path_applies_to_old_records_and_dead_letters_but_not_to_era
     assert "has deleted its records" in refused and "old.csv are not in Kafka" in refused
 
 
+def test_data_health_fails_from_the_correction_of_a_source_until_the_rebuild(pipeline):
+    def define(category, **more):
+        source = {"fields": {"amount": "price.gross"}, "filter": f"item.category = '{category}'"}
+        pipeline.define(FIELDS, {"aggregates": [SPEND]}, **source, **more)
+
+    def needs_rebuild():
+        return f"`stoa rebuild {pipeline.group}`" in pipeline.store.run("health", "--group", pipeline.group).stdout
+
+    pipeline.create(features=FIELDS, group={"aggregates": [SPEND]})
+    define("hats")
+    pipeline.send(order(), order(), order(item={"category": "hats"}))
+    pipeline.ingest()
+    define("hats", description="Neither this nor the change before the first record is a correction.")
+    assert not needs_rebuild()
+    define("shoes")
+    pipeline.wait("the problem", lambda: needs_rebuild() or None)
+    pipeline.store.stoa(*arguments(pipeline, "--kafka-only"))
+    assert values(pipeline, "spend") == {1: 20}
+    pipeline.wait("the end of the problem", lambda: not needs_rebuild() or None)
+
+
 def test_a_path_or_filter_that_matches_nothing_is_refused(pipeline):
     source = {"fields": {"amount": "price.gross"}, "filter": "item.category = 'shoes'"}
     pipeline.create(features=FIELDS, group={"aggregates": [SPEND]}, **source)

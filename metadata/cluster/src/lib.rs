@@ -10,6 +10,7 @@ pub mod capacity;
 pub mod command;
 mod compat;
 pub mod consumers;
+mod corrections;
 pub mod default_quota;
 pub mod diff;
 pub mod erasures;

@@ -141,6 +141,7 @@ impl ClusterMetadata {
             self.catalog.prune_generations(&before);
             self.prune_rebuilds();
             self.prune_takeovers();
+            self.record_corrections(&before);
             self.settle_offline(command, &before)?;
         }
         if command.changes_definitions() {

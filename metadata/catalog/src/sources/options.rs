@@ -57,6 +57,16 @@ impl Catalog {
         ))
     }
 
+    /// The sources of aggregates that keep their checkpoints, but turn records into other events than `before`.
+    pub fn corrected_sources<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a KnownSource> {
+        self.sources().filter(|source| {
+            self.group(source.group).is_some_and(|known| known.group.has_aggregates())
+                && before.source_with_epoch(source.epoch).is_some_and(|old| {
+                    old.group == source.group && before.mapping(&old.definition) != self.mapping(&source.definition)
+                })
+        })
+    }
+
     /// The options of a source, if it has any.
     pub fn source_options(&self, source: &SourceDefinition) -> Option<&Extensions> {
         self.extensions(&Subject::Source(source.full_name()))
@@ -115,14 +125,9 @@ impl Catalog {
         if options.has::<StreamName>() || self.sibling_with_same_stream(source).is_none() {
             return Ok(());
         }
-        let mapping = |of: &SourceDefinition| {
-            let shapes_rows = |name: &str| ![Documentation::NAME, StreamName::NAME, AllowOverlap::NAME].contains(&name);
-            let options = Vec::from_iter(self.options_of(of).fields().filter(|(name, _)| shapes_rows(name)));
-            (of.fields.clone(), of.event_time.clone(), of.hopsworks_group_id, options)
-        };
         // Event IDs do not help: the new source starts far behind the IDs that busy keys remember.
         if !options.has::<AllowOverlap>()
-            && let Some(duplicate) = self.siblings(source).find(|other| mapping(other) == mapping(source))
+            && let Some(duplicate) = self.siblings(source).find(|other| self.mapping(other) == self.mapping(source))
         {
             return bad_request(format!(
                 "source {}: {} has aggregates, so only one of its sources can read a topic in the \
@@ -151,6 +156,13 @@ impl Catalog {
              pause {name}`, wait until its offsets stop changing, apply again, and resume it"
         );
         reject(ErrorCode::Conflict, message)
+    }
+
+    /// What decides the events that a source makes of its records.
+    fn mapping(&self, source: &SourceDefinition) -> impl PartialEq + use<> {
+        let shapes_rows = |name: &str| ![Documentation::NAME, StreamName::NAME, AllowOverlap::NAME].contains(&name);
+        let options = Vec::from_iter(self.options_of(source).fields().filter(|(name, _)| shapes_rows(name)));
+        (source.fields.clone(), source.event_time.clone(), source.hopsworks_group_id, options)
     }
 
     fn counts_repeats(&self, source: &SourceDefinition) -> bool {

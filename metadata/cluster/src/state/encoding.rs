@@ -213,6 +213,7 @@ impl Wire for ClusterMetadata {
         state.fields.value(crate::restore_steps::UNDECIDED_TAKEOVERS)?;
         state.fields.value(crate::restore_steps::PAUSED_SOURCES)?;
         state.fields.value(crate::restore_steps::SKIPPED_REBUILDS)?;
+        state.fields.value(crate::corrections::CORRECTIONS)?;
         state.fields.value(BACKUPS)?;
         state.fields.value(crate::backups::DESTINATIONS)?;
         state.fields.value(crate::external_record::RECORD_DESTINATIONS)?;

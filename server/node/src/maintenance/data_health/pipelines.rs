@@ -34,9 +34,9 @@ impl DataHealthMonitor {
         findings: &mut Findings,
     ) {
         let (catalog, now_us) = (&state.catalog, findings.now_us);
-        let skipped_rebuilds = state.skipped_rebuilds();
         let ids = |of: HistoryTakeovers| BTreeSet::from_iter(of.all.iter().filter_map(|of| state.group_id(&of.group)));
         let (undecided, unfinished) = (ids(state.undecided_takeovers()), ids(state.takeovers()));
+        let (skipped_rebuilds, corrections) = (state.skipped_rebuilds(), state.corrections());
         for page in groups.chunks(64) {
             for group in page.iter().filter(|group| catalog.is_primary(&group.project)) {
                 findings.add_evaluated(kind::FAILING, Some(subject_of(group)), None);
@@ -49,6 +49,8 @@ impl DataHealthMonitor {
                 });
                 findings.problems.extend(undecided.contains(&group.id).then(|| undecided_takeover_problem(group)));
                 findings.problems.extend(unfinished.contains(&group.id).then(|| unfinished_takeover_problem(group)));
+                let corrected_us = corrections.get(&group.id);
+                findings.problems.extend(corrected_us.and_then(|us| correction_problem(group, now_us - us)));
                 let history = catalog.history(group.id).filter(|_| !state.is_restoring(group.id));
                 findings.problems.extend(history.and_then(|of| history_problem(&state.records.status(of, now_us))));
             }
@@ -154,14 +156,28 @@ fn skipped_refill_problem(group: &FeatureGroup) -> Problem {
 
 /// The problem ends when the lost events have left every window.
 fn skipped_rebuild_problem(group: &FeatureGroup, age_us: i64) -> Option<Problem> {
-    let is_affected = group.aggregates().any(|(_, of)| of.is_lifetime() || age_us < of.window_us + of.hop_us);
-    is_affected.then(|| {
+    is_in_a_window(group, age_us).then(|| {
         let cause = "Its aggregates lack events that a recovery has lost. The archiver could not rebuild them.";
         let remedy = format!("Run `stoa rebuild {}`, which says what history lacks.", group.full_name());
         let mut problem = Problem::new(kind::FAILING, "rebuild", Some(subject_of(group)), cause.into());
         problem.is_warning = true;
         problem.with_remedy(&remedy)
     })
+}
+
+/// The problem ends when the earlier records have left every window.
+fn correction_problem(group: &FeatureGroup, age_us: i64) -> Option<Problem> {
+    is_in_a_window(group, age_us).then(|| {
+        let cause = "A source was corrected, and its aggregates still have the earlier records as they were read then.";
+        let remedy = format!("Run `stoa rebuild {}`.", group.full_name());
+        let mut problem = Problem::new(kind::FAILING, "correction", Some(subject_of(group)), cause.into());
+        problem.is_warning = true;
+        problem.with_remedy(&remedy)
+    })
+}
+
+fn is_in_a_window(group: &FeatureGroup, age_us: i64) -> bool {
+    group.aggregates().any(|(_, of)| of.is_lifetime() || age_us < of.window_us + of.hop_us)
 }
 
 fn source_problem(source: &SourceStatus, mismatches: usize) -> Option<Problem> {
