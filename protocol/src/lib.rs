@@ -51,8 +51,8 @@ pub use control::cluster::{
 pub use control::consequence;
 pub use control::ingest::{loads, source_counts, source_status, streams, table_state};
 pub use control::lifecycle::{
-    backup, erasure, erasure_status, erasure_work, external_record, generation, purge, rebuild, restore_step,
-    revocation, revoked_certificates,
+    backup, erasure, erasure_status, erasure_work, external_record, generation, kept_drop, purge, rebuild,
+    restore_step, revocation, revoked_certificates,
 };
 pub use control::multi_cluster::{failover, federation, federation_status};
 pub use control::offline_store::{backlog, history, offline, training};

@@ -172,6 +172,7 @@ def test_a_restore_stops_at_the_quota_and_finishes_once_it_is_raised(cluster: Cl
     cluster.must("backup", backups)
     cluster.must("drop", "view", "shop/rows@1", "--yes")
     cluster.must("drop", "group", "shop/rows@1", "--yes")
+    cluster.must("rollback", "shop/rows@1", "--discard", "dropped", "--yes")
     code, output = restore()
     assert code == 1 and REFUSED in output and "Raise quota.memory_mib" in output, output
     assert usage(cluster, "shop")["used_bytes"] < 4 * MIB
@@ -266,12 +267,15 @@ def test_a_refused_replacement_keeps_the_rows_and_frees_its_memory(shared: Clust
     assert usage(shared, name)["used_bytes"] < MIB
 
 
-def test_dropping_a_feature_group_frees_its_memory(shared: Cluster) -> None:
+def test_a_dropped_feature_group_gives_way_to_the_quota_only_once_it_is_discarded(shared: Cluster) -> None:
     name, rows = define(shared, 1)
     shared.apply(group(f"{name}/large", WIDE))
     overfill(shared, f"{name}/large", 3)
     assert verdict(shared, rows) == 429
-    shared.must("drop", "group", f"{name}/large@1", "--yes")
+    assert "--discard dropped" in shared.must("drop", "group", f"{name}/large@1", "--yes")
+    assert "--discard dropped" in shared.try_write(rows, {1: 1}).body
+    assert f"{name}/large@1 (dropped)" in shared.must("quotas")
+    shared.must("rollback", f"{name}/large@1", "--discard", "dropped", "--yes")
     accepts(shared, rows)
 
 

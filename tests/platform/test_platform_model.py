@@ -23,6 +23,11 @@ REGRESSIONS = {
         "access restore",
         f"grant:{GROUP} revoke_in_use:{GROUP} restore:{GROUP}:0 grant:{GROUP}",
     ),
+    "undone_drops_with_an_erasure_a_mirror_and_history": (
+        "access drops erasure history mirrors",
+        f"write:{GROUP}:all write:shop/carts:all grant:{GROUP} undo_drop:{GROUP}:reverted undo_drop:shop/carts:dropped "
+        f"train:{GROUP} train:shop/carts",
+    ),
     "history_after_an_abandoned_restore": ("history restore", f"abandon_restore:{GROUP}"),
     "history_after_an_abandoned_restore_into_a_group_that_was_defined_again": (
         "drops history restore",

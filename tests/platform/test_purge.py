@@ -80,6 +80,7 @@ def test_a_purge_removes_every_earlier_form_of_a_value(testbed: Testbed) -> None
     wait_until_purged(cluster)
     assert markers(cluster) == {"kept"}
     cluster.reads("shop/people", {8: 8, 399: 399})
+    cluster.must("rollback", "shop/dropped@1")
 
 
 @pytest.mark.full

@@ -11,7 +11,7 @@ use stoa_protocol::erasure_status::ErasureUpdate;
 use stoa_protocol::erasure_work::{
     Decision, KeyFeatures, RowScan, ScannedRows, TableErasures, TableQuery, UNAPPLIED_MAX,
 };
-use stoa_protocol::{FeatureGroup, PartitionId};
+use stoa_protocol::{FeatureGroup, FeatureGroupId, PartitionId, PartitionSetId};
 
 use crate::admin::erasures::RECORD_DEADLINE;
 use crate::cluster::client::Client;
@@ -36,10 +36,19 @@ impl<T: Transport> Client<T> {
         group: &FeatureGroup,
         prepare: impl Fn(&mut RowScan),
     ) -> Result<ScannedRows, WriteError> {
+        self.scan_set(salt, (group.set, group.id), prepare).await
+    }
+
+    pub(super) async fn scan_set(
+        &self,
+        salt: Salt,
+        (set, group): (PartitionSetId, FeatureGroupId),
+        prepare: impl Fn(&mut RowScan),
+    ) -> Result<ScannedRows, WriteError> {
         let map = self.map();
-        let partitions = Vec::from_iter(partition_set(&map, group.set)?.partitions.iter().map(|of| of.id));
+        let partitions = Vec::from_iter(partition_set(&map, set)?.partitions.iter().map(|of| of.id));
         let scan_of = |partition: PartitionId| {
-            let mut scan = RowScan::new(partition, group.id, salt);
+            let mut scan = RowScan::new(partition, group, salt);
             scan.version = self.catalog_version();
             prepare(&mut scan);
             scan

@@ -20,6 +20,7 @@ pub(crate) mod generations;
 pub(crate) mod health;
 pub(crate) mod holds;
 pub(crate) mod initialize;
+mod kept_drops;
 pub(crate) mod loads;
 mod measurement;
 pub(crate) mod nodes;

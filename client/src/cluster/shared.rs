@@ -66,6 +66,8 @@ pub(crate) struct Shared<T> {
     pub(crate) validity: Validity,
     pub(crate) write_mark: Option<WriteMark>,
     pub(crate) accepted: stoa_protocol::consequence::Accepted,
+    /// Whether its scans and change streams count as readers. An archiver's do not, because it only keeps history.
+    pub(crate) is_reader: bool,
     common: Arc<Common<T>>,
 }
 
@@ -199,6 +201,7 @@ impl<T: Transport> Shared<T> {
             validity: Validity::default(),
             write_mark: None,
             accepted: Default::default(),
+            is_reader: true,
             common,
         }
     }
@@ -214,6 +217,7 @@ impl<T: Transport> Shared<T> {
             validity,
             write_mark: self.write_mark,
             accepted: self.accepted,
+            is_reader: self.is_reader,
             common: self.common.clone(),
         }
     }
@@ -287,6 +291,14 @@ impl<T: Transport> Shared<T> {
     /// Encodes a request body: the caller, then the request.
     pub(crate) fn body<R: Wire>(&self, request: &R) -> Vec<u8> {
         stoa_protocol::message::encode_request(&self.caller.borrow(), request)
+    }
+
+    /// Like [`Self::body`], for a scan or change stream.
+    pub(crate) fn stream_body<R: Wire>(&self, request: &R) -> Vec<u8> {
+        match self.is_reader {
+            true => self.body(request),
+            false => stoa_protocol::message::encode_request(&self.caller.borrow().as_preview(), request),
+        }
     }
 
     /// Sends one request to one node, without retries. It records the response's map version, but leaves it to the

@@ -471,7 +471,7 @@ impl<T: Transport> Changes<T> {
             after: ranges.iter().map(|at| (self.position.ranges[*at].partition, self.sources[*at].after)).collect(),
         };
         self.calls.spawn(async move {
-            let body = shared.call_node(node, to, Kind::Changes, &shared.body(&request), CALL_LIMIT).await;
+            let body = shared.call_node(node, to, Kind::Changes, &shared.stream_body(&request), CALL_LIMIT).await;
             let invalid = |error: DecodeError| CallError::Unfit { from: to.addr, what: error.to_string() };
             Response { node, ranges, answer: body.and_then(|body| decode(&request, &body).map_err(invalid)) }
         });

@@ -90,11 +90,23 @@ impl<T: Transport> Client<T> {
     /// Opens a reader after `position`. The `_order` column of its rows counts up from `first_order`. Without a
     /// position it starts where history was enabled, or now if the feature group has none.
     ///
-    /// If the logs of the position are gone, it starts now and reports gaps.
+    /// If the logs of the position are gone, it starts now and reports gaps. It does not count as a reader whom a drop
+    /// would break.
     ///
     /// # Errors
     /// [`HistoryError`].
     pub async fn history_reader(
+        &self,
+        group: &str,
+        position: Option<ChangePosition>,
+        first_order: i64,
+    ) -> Result<HistoryReader<T>, HistoryError> {
+        let mut shared = self.inner.shared.with_validity(self.inner.shared.validity);
+        shared.is_reader = false;
+        self.with_shared(shared).open_history(group, position, first_order).await
+    }
+
+    async fn open_history(
         &self,
         group: &str,
         position: Option<ChangePosition>,

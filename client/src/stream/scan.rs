@@ -361,7 +361,7 @@ impl<T: Transport> Scan<T> {
         let shared = &self.client.inner.shared;
         let to = shared.routes().peer(node).ok_or_else(|| *outdated_map())?;
         loop {
-            let body = shared.body(&Tagged { message: request.clone(), fields: self.fields.clone() });
+            let body = shared.stream_body(&Tagged { message: request.clone(), fields: self.fields.clone() });
             match call_watched(shared, (node, to), Kind::Scan.into(), &body, CALL_LIMIT, Resend::Always).await.0 {
                 // Waiting here keeps the scan from using up the quota on the other replicas too.
                 Err(CallError::Refused { error, .. }) if error.code == ErrorCode::QuotaExceeded => {

@@ -41,6 +41,8 @@ pub struct Applied {
     pub unchanged: usize,
     /// The number deleted.
     pub deleted: usize,
+    /// The feature groups and views among those.
+    pub dropped: Vec<Subject>,
     /// The rows and checkpoints deleted, by the name of their definition.
     pub losses: BTreeMap<String, Loss>,
     /// What was destroyed or broken.
@@ -57,6 +59,7 @@ impl Applied {
             defined: 0,
             unchanged,
             deleted: 0,
+            dropped: Vec::new(),
             losses: BTreeMap::new(),
             consequences: Vec::new(),
             version,
@@ -115,10 +118,15 @@ pub async fn apply(
     let version = client.change_extended(&request, APPLY_DEADLINE).await?.version;
     warnings.extend(erasure_warnings(client, &request.base.definitions).await);
     warnings.extend(rebuild_warnings(client, &changes).await);
+    let dropped = request.base.gone.iter().filter_map(|id| match id {
+        DefinitionId::Of(subject @ (Subject::Group(_) | Subject::View(_))) => Some(subject.clone()),
+        _ => None,
+    });
     Ok(Applied {
         defined: created + changed,
         unchanged,
         deleted,
+        dropped: dropped.collect(),
         losses: changes.losses(),
         consequences,
         version,

@@ -96,7 +96,12 @@ pub(super) async fn check_rows<T: Transport>(
              about {new} MiB"
         );
         if !fits(previous) {
-            return Err(refused(definition, format!("there is no room for both copies: {numbers}. {remedy}")));
+            let drops = client.kept_drops(None, DEADLINE).await.unwrap_or_default();
+            let discard = match drops.iter().any(|kept| kept.set == Some(definition.set)) {
+                true => ". Dropped feature groups still take memory; `stoa status` says how to free it",
+                false => "",
+            };
+            return Err(refused(definition, format!("there is no room for both copies: {numbers}. {remedy}{discard}")));
         }
         note = Some(format!("previous generations are discarded to make room: {numbers}"));
     }

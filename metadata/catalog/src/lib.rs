@@ -15,7 +15,7 @@
 //! | `sources` | Kafka sources and their checkpoints |
 //! | `definitions` | Creating, changing, dropping and restoring definitions |
 //! | [`federation`] | Other clusters, and which rows this one holds |
-//! | `generations` | Staged and previous generations of feature groups |
+//! | `generations` | Staged and previous generations of feature groups, and kept drops |
 //! | `records` | Unversioned metadata: history status, training sets, loads and erasures |
 //! | `query` | Lineage, search and reviews of changes |
 //!
@@ -45,6 +45,7 @@ pub use definitions::sizes::definition_bytes_max;
 pub use definitions::transaction::TransactionCounts;
 pub use generations::rebuild::needs_rebuild;
 pub use query::search::SearchIndex;
+pub use records::drops::DropRecords;
 pub use records::erasure_log::{ErasureLog, ErasureProgress, ErasureRecord, KnownTable};
 pub use records::erasures::{ErasureList, Erasures};
 pub use records::loads::LoadRecords;
@@ -53,7 +54,8 @@ pub use records::training::Records;
 pub use shared_limit::{CATALOG_ITEMS_MAX, SharedLimit};
 pub use sources::progress::SourceProgress;
 pub use state::{
-    Catalog, Change, HiddenGeneration, Item, ItemId, KnownGenerations, KnownGroup, KnownHistory, KnownSource, KnownView,
+    Catalog, Change, Dropped, DroppedGroup, HiddenGeneration, Item, ItemId, KnownGenerations, KnownGroup, KnownHistory,
+    KnownSource, KnownView,
 };
 pub use stoa_protocol::requirements::version_of;
 pub use yaml::{

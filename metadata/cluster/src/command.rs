@@ -91,6 +91,8 @@ pub enum MetadataCommand {
     Backup(BackupCommand),
     /// Changes generations, at the time at which the leader received the request.
     Generation((GenerationCommand, i64)),
+    /// Undoes a drop, or discards what is kept of it.
+    KeptDrop(stoa_protocol::kept_drop::KeptDropCommand),
     /// Records the progress of an ingestion worker, without raising the version.
     ReportSources(StampedReport),
     /// Like [`Self::ReportSources`], with increments of the sources' counters.
@@ -154,7 +156,7 @@ stoa_protocol::wire_enum!(MetadataCommand {
     40 => MarkLogs(x),
     44 => Federate(x), 86 => CheckMember(x),
     45 => Extended(x),
-    46 => Generation(x),
+    46 => Generation(x), 171 => KeptDrop(x),
     54 => Revoke(x), 55 => AddBackupDestination(x), 150 => SetRecordDestination(x),
     230 => Relocate(x), 231 => MarkCopy(x),
     130 => RevokeCertificates(x), 131 => RemoveNode(x),
@@ -179,6 +181,7 @@ impl MetadataCommand {
                 | Self::EmptyGroup(_)
                 | Self::Failover(_)
                 | Self::Generation(_)
+                | Self::KeptDrop(_)
         )
     }
 
@@ -235,6 +238,9 @@ impl MetadataCommand {
                 stoa_protocol::versions::RECOVERY_VERSION
             }
             Self::Record(Record { change: RecordChange::Load(_) | RecordChange::Table(_), .. }) => LOADS_VERSION,
+            Self::KeptDrop(_) | Self::Record(Record { change: RecordChange::DateDrops, .. }) => {
+                stoa_protocol::versions::EXACT_VERSION
+            }
             Self::EmptyGroup(_) | Self::FinishRefill(_) => LOADS_VERSION,
             Self::Record(Record { change: RecordChange::Erasure(_), .. }) => stoa_protocol::versions::QUALITY_VERSION,
             Self::Extended(_) => EXTENSIONS_VERSION,

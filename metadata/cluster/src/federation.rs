@@ -146,7 +146,8 @@ impl ClusterMetadata {
                 | MetadataCommand::Change(_)
                 | MetadataCommand::Drop(_)
                 | MetadataCommand::Keys(_)
-        ) {
+        ) || (matches!(command, MetadataCommand::KeptDrop(_)) && before.federation().is_some_and(|of| of.is_home()))
+        {
             catalog.check_edit(before, revision, context.cluster_version)?;
             if context.cluster_version < GENERATIONS_VERSION && catalog != before {
                 catalog.check_aggregates_unmirrored()?;

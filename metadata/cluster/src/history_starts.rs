@@ -17,7 +17,7 @@ use stoa_protocol::map::PartitionSet;
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::{FeatureGroupId, LogIndex, PartitionId, PartitionSetId};
 
-use crate::ClusterMetadata;
+use crate::{ClusterMetadata, MetadataCommand};
 
 pub(crate) const LOG_MARKS: Tag<LogMarks> = Tag::new(16);
 
@@ -76,9 +76,11 @@ impl ClusterMetadata {
     }
 
     /// Gives a start position to the histories that a command has enabled. Their consumers have IDs from `first_id`.
-    pub(crate) fn start_histories(&mut self, first_id: u64) {
+    /// One that comes back from a drop continues where it was.
+    pub(crate) fn start_histories(&mut self, first_id: u64, command: &MetadataCommand) {
         let consumers = self.followers.iter().filter(|of| of.id >= first_id && of.name == HISTORY_CONSUMER);
-        let created: Vec<_> = consumers.map(|consumer| consumer.group).collect();
+        let mut created: Vec<_> = consumers.map(|consumer| consumer.group).collect();
+        created.retain(|group| !matches!(command, MetadataCommand::KeptDrop(of) if of.id() == (*group).into()));
         if created.is_empty() {
             return;
         }
@@ -105,6 +107,9 @@ impl ClusterMetadata {
     }
 
     fn awaits_archiver(&self, group: FeatureGroupId) -> bool {
+        if self.catalog.kept_group(group).is_some() {
+            return true;
+        }
         // After loads, the archiver still starts with the first generation.
         let inherited = || self.catalog.history(self.catalog.current_generation(group)).filter(|of| of.from_creation);
         self.catalog.history(group).or_else(inherited).is_some_and(|history| {

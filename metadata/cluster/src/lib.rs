@@ -20,6 +20,7 @@ pub mod federation;
 mod generations;
 pub mod health;
 pub mod history_starts;
+mod kept_drops;
 pub mod lifecycle;
 pub mod member_checks;
 mod metadata_moves;

@@ -60,7 +60,7 @@ impl ClusterMetadata {
             {
                 self.set_transition(new.id, Some(transition));
             }
-            if catalog.stored_group(id).is_none() {
+            if catalog.stored_group(id).is_none() && catalog.kept_group(id).is_none() {
                 self.set_transition(id, None);
             }
         }
@@ -70,7 +70,7 @@ impl ClusterMetadata {
             let changed = offline.offline_groups().filter(|of| online.group(of.id).is_some() && !online.is_offline(of));
             changed.for_each(|group| self.set_transition(group.id, Some(transition)));
         }
-        if matches!(command, MetadataCommand::Define(_) | MetadataCommand::Change(_)) {
+        if matches!(command, MetadataCommand::Define(_) | MetadataCommand::Change(_) | MetadataCommand::KeptDrop(_)) {
             catalog.check_offline_groups(before, self.cluster_version)?;
             self.check_unfilled_aggregates(before)?;
         }

@@ -37,9 +37,12 @@ pub enum RecordChange {
     Table(TablePosition),
     /// Changes the records of erasures.
     Erasure(std::sync::Arc<crate::erasures::ErasureCommand>),
+    /// Gives the record's time to the kept drops that have none.
+    DateDrops,
 }
 stoa_protocol::wire_enum!(RecordChange {
-    1 => Report(x), 2 => Flush(x), 3 => Training(x), 4 => Federation(x), 5 => Load(x), 6 => Table(x), 116 => Erasure(x)
+    1 => Report(x), 2 => Flush(x), 3 => Training(x), 4 => Federation(x), 5 => Load(x), 6 => Table(x), 116 => Erasure(x),
+    171 => DateDrops,
 });
 
 impl ClusterMetadata {
@@ -67,8 +70,12 @@ impl ClusterMetadata {
             RecordChange::Load(load) => self.loads.record(load, &self.catalog)?,
             RecordChange::Table(position) => self.loads.set_table(position, &self.catalog)?,
             RecordChange::Training(change) => {
-                self.records.change(change, *request, &self.catalog, self.cluster_version)?
+                self.records.change(change, *request, &self.catalog, self.cluster_version)?;
+                if let TrainingChange::Save(set) = change {
+                    self.drop_records.forget_set(&set.name);
+                }
             }
+            RecordChange::DateDrops => self.drop_records.date(*now_us),
         }
         Ok(Vec::new())
     }

@@ -39,6 +39,7 @@ impl ClusterMetadata {
         self.fields.set(DIRECTORY_CHANGES, Some(&changes));
 
         self.records.relocate(relocation);
+        self.drop_records.relocate(relocation);
         self.erasure_log.relocate(relocation);
         self.relocate_backup_destinations(relocation);
         self.relocate_record_destinations(relocation);

@@ -42,11 +42,11 @@ impl ClusterMetadata {
         (command, tenant): (&MetadataCommand, Option<&str>),
         before: &Self,
     ) -> Result<(), ErrorBody> {
-        use MetadataCommand::{Change, Define, Drop, Generation, Keys, Register};
-        if matches!(command, Define(_) | Change(_) | Keys(_)) {
+        use MetadataCommand::{Change, Define, Drop, Generation, KeptDrop, Keys, Register};
+        if matches!(command, Define(_) | Change(_) | Keys(_) | KeptDrop(_)) {
             self.catalog.check_shares(&before.catalog, self.cluster_version)?;
         }
-        if matches!(command, Define(_) | Change(_) | Keys(_) | Drop(_) | Generation(_)) {
+        if matches!(command, Define(_) | Change(_) | Keys(_) | Drop(_) | Generation(_) | KeptDrop(_)) {
             self.catalog.discard_excess_revocations(&before.catalog, self.cluster_version);
         }
         // In a federation, a history gets its consumer even beyond the cluster's total.

@@ -34,6 +34,7 @@ impl ClusterMetadata {
             progress: SourceProgress::default(),
             records: Records::default(),
             loads: Default::default(),
+            drop_records: Default::default(),
             erasure_log: Default::default(),
             mirroring: Default::default(),
             ..self.clone()

@@ -5,7 +5,7 @@ mod encoding;
 use std::collections::{BTreeMap, BTreeSet};
 
 use stoa_catalog::{
-    ApplyContext, Catalog, ErasureLog, Erasures, LoadRecords, Records, SourceProgress, TransactionCounts,
+    ApplyContext, Catalog, DropRecords, ErasureLog, Erasures, LoadRecords, Records, SourceProgress, TransactionCounts,
 };
 use stoa_protocol::change::ChangeAnswer;
 use stoa_protocol::change_stream::Consumer;
@@ -74,6 +74,8 @@ pub struct ClusterMetadata {
     pub records: Records,
     /// The recent loads, which are not versioned or copied.
     pub loads: LoadRecords,
+    /// The times, training sets and loads of kept drops, which are not versioned or copied.
+    pub drop_records: DropRecords,
     /// The checkpoints of mirrors, which are not versioned or copied either.
     pub mirroring: FederationProgress,
     /// The hashes of erased keys.
@@ -100,6 +102,7 @@ impl ClusterMetadata {
             progress: SourceProgress::default(),
             records: Records::default(),
             loads: LoadRecords::default(),
+            drop_records: DropRecords::default(),
             mirroring: FederationProgress::default(),
             erasures: Erasures::default(),
             erasure_log: ErasureLog::default(),
@@ -128,6 +131,7 @@ impl ClusterMetadata {
         let before = (command.changes_definitions() || matches!(command, MetadataCommand::Keys(_)))
             .then(|| self.catalog.clone());
         let response = self.dispatch(command, extensions)?;
+        original.iter().for_each(|original| self.keep_drops(command, original));
         before.iter().for_each(|before| self.settle_pruned_grants(command, before));
         if let Some(before) = &before
             && self.cluster_version >= GENERATIONS_VERSION
@@ -139,6 +143,7 @@ impl ClusterMetadata {
         if let Some(before) = before {
             self.settle_federation(command, &before)?;
             self.catalog.prune_generations(&before);
+            self.catalog.prune_drops(&before);
             self.prune_rebuilds();
             self.prune_takeovers();
             self.record_corrections(&before);
@@ -146,7 +151,8 @@ impl ClusterMetadata {
         }
         if command.changes_definitions() {
             self.update_history_consumers()?;
-            self.start_histories(first_id);
+            self.start_histories(first_id, command);
+            self.drop_records.prune(&self.catalog);
             self.records.prune(&self.catalog);
             self.loads.prune(&self.catalog);
         }
@@ -178,6 +184,7 @@ impl ClusterMetadata {
             MetadataCommand::Generation((command, now_us)) => {
                 self.change_generation(command, *now_us).map(|()| Vec::new())
             }
+            MetadataCommand::KeptDrop(command) => self.change_kept_drop(command).map(|()| Vec::new()),
             MetadataCommand::Backup(command) => self.apply_backup(command, extensions).map(|()| Vec::new()),
             MetadataCommand::ReportSources(report) => Ok(self.record_progress(report)),
             MetadataCommand::ReportCounts((report, counts)) => Ok(self.record_counts(report, counts)),
@@ -318,7 +325,8 @@ impl ClusterMetadata {
         id
     }
 
-    /// Whether a feature group has been dropped. Returns `false` for an ID that is newer than this state.
+    /// Whether a feature group has been dropped, even if its rows are [kept](Self::is_deleted). Returns `false` for an
+    /// ID that is newer than this state.
     pub fn was_dropped(&self, group: FeatureGroupId) -> bool {
         self.catalog.was_dropped(group, self.next_id)
     }

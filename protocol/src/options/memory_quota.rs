@@ -159,9 +159,10 @@ impl ProjectMemory {
         match self.is_mirror_limit() {
             true => "Raise memory.max_mib on this cluster's nodes, or revoke the grant of a large mirror",
             false => {
-                "Have admin raise quota.memory_mib, or get below 95% of it: drop a feature group, discard a kept \
-                 generation (`stoa rollback GROUP --discard previous`), or delete rows, which frees strings and \
-                 variable-length arrays at once and the rest after late_horizon"
+                "Have admin raise quota.memory_mib, or get below 95% of it: drop a feature group and discard it (`stoa \
+                 rollback GROUP --discard dropped`), discard a kept generation (`stoa rollback GROUP --discard \
+                 previous`), or delete rows, which frees strings and variable-length arrays at once and the rest after \
+                 late_horizon"
             }
         }
     }

@@ -19,8 +19,8 @@ pub struct ReadHints {
     /// The client has another replica to ask. A replica that would read from its snapshot files responds with
     /// [`cold_replica`] instead.
     pub avoids_cold: bool,
-    /// A person is looking at the values, so the caller is not listed as a reader. Permissions, quotas and auditing
-    /// apply as usual.
+    /// A person is looking at the values, or an archiver copies them, so the caller is not listed as a reader.
+    /// Permissions, quotas and auditing apply as usual.
     pub is_preview: bool,
 }
 
@@ -42,6 +42,17 @@ impl ReadHints {
         (parts.iter().map(|part| part.len()).sum::<usize>() as u32).put(out);
         parts.iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
         caller.principal.put(out);
+    }
+}
+
+impl Caller {
+    /// This caller with the hint [`ReadHints::is_preview`], for a scan or change stream. Without a view, a `-` takes the
+    /// place of its ID.
+    #[must_use]
+    pub fn as_preview(&self) -> Self {
+        let (project, view) = self.project_and_view();
+        let view = view.map_or("-".to_owned(), |id| id.0.to_string());
+        Self { project: format!("{project}#0000{view}"), principal: self.principal.clone() }
     }
 }
 
@@ -71,6 +82,16 @@ mod tests {
             assert_eq!(ReadHints::of(&received), hints, "{received:?}");
             assert_eq!(received.project_and_view(), ("shop", Some(ViewId(id))));
             assert_eq!(received.principal, "ranker");
+        }
+    }
+
+    #[test]
+    fn a_stream_can_be_a_preview_with_or_without_a_view() {
+        let caller = Caller { project: "shop".into(), principal: "archiver".into() };
+        for caller in [caller.by_view(ViewId(7)), caller] {
+            let marked = caller.as_preview();
+            assert_eq!(ReadHints::of(&marked), ReadHints { is_preview: true, ..ReadHints::default() });
+            assert_eq!(marked.project_and_view(), caller.project_and_view());
         }
     }
 

@@ -19,6 +19,7 @@ use crate::control::lifecycle::erasure_status::{
 };
 use crate::control::lifecycle::erasure_work::{KeyFeatures, RowScan, ScannedRows, TableErasures, TableQuery};
 use crate::control::lifecycle::generation::{Fenced, GenerationCommand, GenerationList, Hold};
+use crate::control::lifecycle::kept_drop::{KeptDropCommand, KeptDrops};
 use crate::control::lifecycle::purge::{PurgeProgress, PurgeStatus};
 use crate::control::lifecycle::revocation::{Effect, Revocations, Rule};
 use crate::control::lifecycle::revoked_certificates::{CertificateId, RevokeRequest, RevokedCertificates, RevokedList};
@@ -119,6 +120,10 @@ added_operations! {
     HoldGroups = 126, Hold => Empty, Define, Change, Freely, GENERATIONS_VERSION;
     /// Makes a partition's leader log a generation's schema, and wait for earlier writes.
     FenceGeneration = 127, (PartitionId, FeatureGroupId) => Fenced, Find, Change, Freely, GENERATIONS_VERSION;
+    /// The drops that can be undone, in one project or in all that the caller sees.
+    ListKeptDrops = 128, Option<String> => KeptDrops, Find, Catalog, Freely, EXACT_VERSION;
+    /// Undoes a drop, or deletes what is kept of it.
+    ChangeKeptDrop = 129, KeptDropCommand => Empty, Define, Change, Freely, EXACT_VERSION;
     /// A page of the revocation list, for one project or all, after a rule. The last page is empty.
     ListRevocations = 135, (Option<String>, Option<Rule>) => Option<Revocations>, Find, Catalog, Freely, GENERATIONS_VERSION;
     /// Merges records into the revocation list.

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 from . import _catalog, _erasure, _native, _program
 from ._buffer import close_buffers
 from ._catalog import Definitions
-from ._consequences import Accept
+from ._consequences import Accept, kinds_of
 from ._dev_directory import DEV_DIRECTORY, dev_cluster_settings, wait_for_dev_cluster
 from ._group import Group
 from ._imports import importing
@@ -139,12 +139,25 @@ class Client:
 
         Returns the consequences: the loss of rows, checkpoints, recent readers and named training sets. Raises
         `Unaccepted` unless `accept` has their kinds, or this is a `dry_run`. `if_unused` accepts "delete-rows". Only
-        online reads count, and a node knows only those since its start.
+        online reads count, and a node knows only those since its start. See also `undo_drop`.
 
         For a grant, pass the feature group and the project `to` that holds it. That project's views of the feature
         group stay, and their reads fail until it is granted again. A warning names each.
         """
         return _catalog.drop(self._link, kind, name, to, if_unused=if_unused, dry_run=dry_run, accept=accept)
+
+    def undo_drop(self, kind: Literal["group", "view"], name: str, *, accept: Accept = ()) -> None:
+        """Brings back a feature group with its rows, or a view with its named training sets, for a day after its drop.
+
+        A feature group that has taken the name is dropped in exchange. If it has rows, accept "delete-rows".
+        """
+        options = [f"--accept={one}" for one in kinds_of(accept)]
+        self._run(["rollback", name, f"--dropped={kind}", "--yes", "--json", *options], {})
+        self._link.note_write()
+
+    def discard_drop(self, name: str) -> None:
+        """Deletes the dropped feature groups and views of a name for good, which frees their memory."""
+        self._run(["rollback", name, "--discard=dropped", "--yes", "--json"], {})
 
     def forget(
         self,

@@ -139,7 +139,7 @@ enum Command {
     Backup(backup::BackupCommand),
     /// Restore everything, one project or one feature group from a backup.
     Restore(restore::RestoreCommand),
-    /// Undo the last load or restore of a feature group, or return it to an earlier time.
+    /// Undo a load, a restore or a drop, or return a feature group to an earlier time.
     Rollback(rollback::RollbackCommand),
     /// Compute aggregates again from Kafka and history.
     Rebuild(rebuild::RebuildCommand),

@@ -50,7 +50,7 @@ def restore_despite_check(world: World, group: str) -> None:
 
 @action(GROUPS, theme="quality", when=usage.exists)
 def fill_quota(world: World, group: str) -> None:
-    """Another group of the project uses up its quota. Deletes and other projects go on, and a drop ends it."""
+    """Another group of the project uses up its quota. Deletes and other projects go on, until it is discarded."""
     model, cluster, project = world.model, world.owner(group), project_of(group)
     definition, ballast = catalog.project_definition(model, project), f"{project}/ballast"
     world.home.apply(definition | {"quota": {"memory_mib": QUOTA_MIB}}, documents.group(ballast, documents.WIDE))
@@ -65,6 +65,7 @@ def fill_quota(world: World, group: str) -> None:
         if project_of(name) != project:
             usage.write(world, name, "last")
     world.apply()
+    world.must(cluster, "rollback", f"{ballast}@1", "--discard", "dropped", "--yes")
     checks.check_reads(world)
     usage.write(world, group, "all")
     world.home.apply(definition | {"quota": {}})

@@ -117,6 +117,25 @@ def drop(world: World, group: str) -> None:
     world.apply()
 
 
+@action(GROUPS, ("dropped", "reverted"), theme="drops", weight=2, when=exists)
+def undo_drop(world: World, group: str, state: str) -> None:
+    """A deployment drops a feature group by mistake, and a key is erased before that is undone."""
+    model, dropped = world.model, world.model.groups[group]
+    was_granted = group in model.granted
+    drop(world, group)
+    if "erasure" in model.themes:
+        forget(world, KEYS[-1])
+    if state == "reverted":
+        model.groups[group] = dropped
+        model.granted |= {group} if was_granted else set()
+        world.apply()
+    # A source can have written to the new feature group.
+    world.must(world.home, "rollback", f"{group}@1", "--dropped", "group", "--accept", "delete-rows")
+    model.groups[group] = dropped
+    checks.check_grants(world, world.export())
+    world.apply()
+
+
 @action(GROUPS, weight=3, when=lambda model, group: not exists(model, group))
 def create(world: World, group: str) -> None:
     world.model.groups[group] = Group()

@@ -574,13 +574,17 @@ async fn directories_of_version_24_open_with_encoders_and_logs() -> anyhow::Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directories_of_version_25_open_with_an_overflowed_sum() -> anyhow::Result<()> {
+async fn directories_of_version_25_open_with_an_overflowed_sum_and_kept_drops() -> anyhow::Result<()> {
     let more = async |dir: &Path| {
         let (read, large) = ("get exact/debts@1 account_id=1 --deadline-ms 20000", 9 * 10_i128.pow(37));
         expect_output(dir, read, 0, &(large + 25).to_string()).await?;
         std::fs::write(dir.join("paid.csv"), format!("account_id,at,amount\n1,2027-01-03T00:00:00Z,-{}\n", large + 1))?;
         expect_output(dir, "load exact/debts@1 paid.csv --no-wait-for-history", 0, "").await?;
-        expect_output(dir, read, 0, &(large + 24).to_string()).await
+        expect_output(dir, read, 0, &(large + 24).to_string()).await?;
+        // An old drop is discarded only after the cluster has run for an hour.
+        expect_output(dir, "rollback exact/loans@1 --dropped group", 0, "Rolled back").await?;
+        expect_output(dir, "rollback exact/loans@1 --dropped view", 0, "1 named training set").await?;
+        expect_output(dir, "get exact/loans@1 account_id=1 --deadline-ms 20000", 0, "2525").await
     };
     tokio::time::timeout(4 * LIMIT, opens("version-25", more)).await?
 }

@@ -285,6 +285,7 @@ fn added_coverage(kind: AddedKind) -> Option<Coverage> {
             added::<added::GetTrends>(stoa_protocol::trends::TrendsRequest::new(full_name("wide"), Vec::new()))
         }),
         K::ListGenerations => Fixed(|_| added::<added::ListGenerations>(Some(full_name("wide")))),
+        K::ListKeptDrops => Fixed(|_| added::<added::ListKeptDrops>(None)),
         K::ListRevocations => Fixed(|_| added::<added::ListRevocations>((Some("lab".into()), None))),
         K::ListBackupDestinations => Fixed(|lab| added::<added::ListBackupDestinations>(Some(scope(lab)))),
         K::ListHistoryDestinations => Fixed(|lab| added::<added::ListHistoryDestinations>(scope(lab))),
@@ -306,7 +307,7 @@ fn added_coverage(kind: AddedKind) -> Option<Coverage> {
         K::ChangeGeneration | K::HoldGroups | K::FenceGeneration => {
             Excused("it would block the project's other requests")
         }
-        K::RecordLoad | K::SetTablePosition | K::FinishRefill => ONE_OBJECT,
+        K::RecordLoad | K::SetTablePosition | K::FinishRefill | K::ChangeKeptDrop => ONE_OBJECT,
         K::FederateExtended | K::Failover | K::DescribeCopy | K::MovedAfter => FEDERATION,
         _ => return None,
     })

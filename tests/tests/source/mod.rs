@@ -1,5 +1,6 @@
 //! Conventions of the source code that neither the compiler nor Clippy checks.
 
+mod consequences;
 mod layers;
 mod output;
 mod vocabulary;

@@ -94,14 +94,14 @@ impl<T: Transport> Agent<T> {
         }
     }
 
-    /// Returns once a node of the partition set is short of memory, and has no previous generation left to discard.
+    /// Returns once a node of the partition set is short of memory, and has no previous generation or drop to discard.
     async fn memory_shortage(&self, set: PartitionSetId) {
         loop {
             stoa_env::sleep(PAUSE).await;
             let state = self.state();
             let can_evict = state.catalog.all_generations().any(|of| {
                 of.previous.is_some() && state.catalog.group(of.current.id).is_some_and(|known| known.group.set == set)
-            });
+            }) || state.catalog.kept_groups().any(|dropped| dropped.known.group.set == set);
             let partitions = state.map.set(set).map_or(&[][..], |set| &set.partitions);
             let nodes = BTreeSet::from_iter(partitions.iter().flat_map(|of| &of.replicas).map(|replica| replica.node));
             let rooms = join_all(nodes.into_iter().map(|node| self.control.memory_usage(node, ROOM_LIMIT))).await;

@@ -116,7 +116,7 @@ impl Catalog {
             .collect()
     }
 
-    pub(super) fn log_named(&self, name: &FullName) -> Option<&FeatureGroup> {
+    pub(crate) fn log_named(&self, name: &FullName) -> Option<&FeatureGroup> {
         self.group_named(&name.project, &name.name, name.version).map(|known| &known.group).filter(|of| of.is_log())
     }
 

@@ -101,7 +101,7 @@ impl Catalog {
         })
     }
 
-    fn view_of(&self, name: &FullName) -> Option<&KnownView> {
+    pub(crate) fn view_of(&self, name: &FullName) -> Option<&KnownView> {
         self.view_named(&name.project, &name.name, name.version)
     }
 }

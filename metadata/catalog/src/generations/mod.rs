@@ -1,9 +1,12 @@
 //! The staged and previous [generations](stoa_protocol::generation) of feature groups. They are *hidden*: they have
-//! rows, but cannot be looked up by name.
+//! rows, but cannot be looked up by name. Dropped feature groups and views are kept like previous generations, but no
+//! request can read or write them.
 
 mod archiving;
+mod kept_drops;
 pub(crate) mod rebuild;
 mod switch;
+mod undo_drop;
 
 use std::sync::Arc;
 

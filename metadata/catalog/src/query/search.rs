@@ -95,6 +95,8 @@ impl SearchIndex {
                     Item::Grant(_) | Item::Key(_) | Item::History(_) | Item::Location(_) | Item::Federation(_),
                 )
                 | Change::Put(Item::Extensions(_) | Item::Generations(_) | Item::Revocation(_))
+                | Change::Put(Item::Dropped(_))
+                | Change::Remove(ItemId::Dropped(_))
                 | Change::Remove(ItemId::Extensions(_) | ItemId::Generations(_) | ItemId::Revocation(_))
                 | Change::Remove(ItemId::Grant(_) | ItemId::Key(_) | ItemId::History(_) | ItemId::Location(_)) => {
                     continue;

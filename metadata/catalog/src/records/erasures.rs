@@ -98,6 +98,11 @@ impl Erasures {
         self.lists.get_mut(&salt).into_iter().for_each(|list| list.revision += 1);
     }
 
+    /// The revisions of the lists that cover a feature group.
+    pub fn revisions_for(&self, group: &FeatureGroup) -> Vec<(Salt, u64)> {
+        self.lists().filter(|list| list.id.hasher(group).is_some()).map(|list| (list.id.salt, list.revision)).collect()
+    }
+
     /// Checks a change by a project owner. A quarter of each limit is reserved for operators, so that one project
     /// cannot block erasure for all others.
     ///
@@ -186,6 +191,11 @@ impl ErasureList {
         self.records.get(&hash).map(|(erasure, _)| *erasure)
     }
 
+    /// Whether a key was listed or changed after a revision.
+    pub fn has_changed_since(&self, hash: KeyHash, revision: u64) -> bool {
+        self.records.get(&hash).is_some_and(|(_, changed)| *changed > revision)
+    }
+
     /// Whether an [exclusion](Salt::exclusion) exempts an entity from the erasure of a key.
     pub fn is_excluded(&self, entity: &str, erasure: Erasure) -> bool {
         self.id.salt.is_excluded(entity, erasure, |hashes| self.records.range(hashes).map(|(_, (entry, _))| *entry))
@@ -242,7 +252,8 @@ impl Catalog {
     /// # Errors
     /// [`ErrorCode::Forbidden`], unless the caller is an operator or owns every project in the scope.
     pub fn may_erase(&self, principal: &Principal, scope: &ErasureScope) -> Result<(), ErrorBody> {
-        let mut groups = self.groups_in(scope).peekable();
+        let kept = self.kept_groups().map(|dropped| &dropped.known.group).filter(|group| scope.covers(group));
+        let mut groups = self.groups_in(scope).chain(kept).peekable();
         let owns_all =
             groups.peek().is_some() && groups.all(|group| self.may_define(principal, &group.project).is_ok());
         if owns_all || self.may_operate(principal).is_ok() {

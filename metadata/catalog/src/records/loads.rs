@@ -21,7 +21,7 @@ pub struct LoadRecords(OrdMap<FullName, Arc<Stored>>);
 
 /// The records of one feature group, newest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Stored {
+pub(super) struct Stored {
     loads: Vec<Load>,
     tables: Vec<TablePosition>,
 }
@@ -135,6 +135,15 @@ impl LoadRecords {
             stored.loads.clear();
             stored.invalidate_tables();
         }
+    }
+
+    pub(super) fn stored(&self, group: &FullName) -> Option<Arc<Stored>> {
+        self.0.get(group).cloned()
+    }
+
+    pub(super) fn set_stored(&mut self, group: &FullName, stored: Option<Arc<Stored>>) {
+        self.0.remove(group);
+        self.0.extend(stored.map(|stored| (group.clone(), stored)));
     }
 
     /// The encoding, one feature group at a time.

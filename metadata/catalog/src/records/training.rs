@@ -138,7 +138,9 @@ impl Records {
 
     /// Discards the status of histories and the training sets of views that no longer exist.
     pub fn prune(&mut self, catalog: &Catalog) {
-        let ended = self.histories.keys().copied().filter(|group| catalog.history(*group).is_none());
+        let has_ended =
+            |group: &FeatureGroupId| catalog.history(*group).is_none() && catalog.kept_group(*group).is_none();
+        let ended = self.histories.keys().copied().filter(has_ended);
         for group in ended.collect::<Vec<_>>() {
             self.histories.remove(&group);
         }

@@ -12,13 +12,14 @@ use stoa_protocol::access::ApiKey;
 use stoa_protocol::catalog::{Entity, FeatureGroup, FeatureView, GrantDefinition, ProjectDefinition};
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list};
 use stoa_protocol::extension::Extensions;
+use stoa_protocol::kept_drop::DropId;
 use stoa_protocol::message::ViewAnswer;
 use stoa_protocol::quota::Quota;
 use stoa_protocol::revocation::{Revocation, Rule};
 use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId, ViewId};
 
 use crate::error::name_list;
-use crate::state::entries::{Federation, KnownGenerations, KnownGroup, KnownHistory, KnownSource, KnownView};
+use crate::state::entries::{Dropped, Federation, KnownGenerations, KnownGroup, KnownHistory, KnownSource, KnownView};
 use crate::state::names::{name_of, name_of_view, subject_of, subject_of_view};
 
 /// All definitions of a cluster, with their indexes. Cloning takes constant time.
@@ -47,6 +48,8 @@ pub struct Catalog {
     pub(crate) generations: OrdMap<FeatureGroupId, Arc<KnownGenerations>>,
     /// The ID of the current generation, for each staged or previous one.
     pub(crate) current_ids: OrdMap<FeatureGroupId, FeatureGroupId>,
+    /// The drops that can be undone. No lookup of a definition sees them.
+    pub(crate) drops: OrdMap<DropId, Arc<Dropped>>,
     /// Absent in a standalone cluster.
     pub(crate) federation: Option<Arc<Federation>>,
     /// The projects that were assigned to a cluster.

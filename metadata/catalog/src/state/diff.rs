@@ -8,11 +8,12 @@ use stoa_protocol::about::{About, Subject};
 use stoa_protocol::access::ApiKey;
 use stoa_protocol::catalog::{Entity, GrantDefinition, ProjectDefinition};
 use stoa_protocol::extension::Extensions;
+use stoa_protocol::kept_drop::DropId;
 use stoa_protocol::revocation::{Revocation, Rule};
 use stoa_protocol::{FeatureGroupId, ViewId};
 
 use crate::state::catalog::Catalog;
-use crate::state::entries::{Federation, KnownGenerations, KnownGroup, KnownHistory, KnownSource, KnownView};
+use crate::state::entries::{Dropped, Federation, KnownGenerations, KnownGroup, KnownHistory, KnownSource, KnownView};
 
 /// An entry of the catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +40,8 @@ pub enum Item {
     History(Arc<KnownHistory>),
     /// The generations of a feature group.
     Generations(Arc<KnownGenerations>),
+    /// A kept drop.
+    Dropped(Arc<Dropped>),
     /// The location of a project.
     Location(Arc<stoa_protocol::federation::Location>),
     /// The state of the federation.
@@ -49,7 +52,7 @@ pub enum Item {
 stoa_protocol::wire_enum!(Item {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x), 5 => Grant(x), 6 => About(x), 7 => Key(x),
     8 => Source(x), 9 => History(x), 10 => Location(x), 11 => Federation(x), 12 => Extensions(x),
-    20 => Generations(x),
+    20 => Generations(x), 21 => Dropped(x),
     28 => Revocation(x),
 });
 
@@ -78,6 +81,8 @@ pub enum ItemId {
     History(FeatureGroupId),
     /// The generations of a feature group, by the current one.
     Generations(FeatureGroupId),
+    /// A kept drop.
+    Dropped(DropId),
     /// The location of a project.
     Location(String),
     /// The extensions of a definition.
@@ -86,7 +91,7 @@ pub enum ItemId {
 stoa_protocol::wire_enum!(ItemId {
     1 => Project(x), 2 => Entity(x), 3 => Group(x), 4 => View(x), 5 => Grant(x), 6 => About(x), 7 => Key(x),
     8 => Source(x), 9 => History(x), 10 => Location(x), 12 => Extensions(x),
-    20 => Generations(x),
+    20 => Generations(x), 21 => Dropped(x),
     28 => Revocation(x),
 });
 
@@ -108,6 +113,7 @@ impl Catalog {
             .chain(removed(&before.views, &self.views, |id| ItemId::View(*id)))
             .chain(removed(&before.sources, &self.sources, |name| ItemId::Source(name.clone())))
             .chain(removed(&before.generations, &self.generations, |id| ItemId::Generations(*id)))
+            .chain(removed(&before.drops, &self.drops, |id| ItemId::Dropped(*id)))
             .chain(removed(&before.histories, &self.histories, |group| ItemId::History(*group)))
             .chain(removed(&before.locations, &self.locations, |project| ItemId::Location(project.clone())))
             .chain(removed(&before.annotations, &self.annotations, |subject| ItemId::About(subject.clone())))
@@ -122,6 +128,7 @@ impl Catalog {
             .chain(added_or_updated(&before.views, &self.views, Item::View))
             .chain(added_or_updated(&before.sources, &self.sources, Item::Source))
             .chain(added_or_updated(&before.generations, &self.generations, Item::Generations))
+            .chain(added_or_updated(&before.drops, &self.drops, Item::Dropped))
             .chain(added_or_updated(&before.histories, &self.histories, Item::History))
             .chain(added_or_updated(&before.locations, &self.locations, Item::Location))
             .chain(
@@ -153,6 +160,8 @@ impl Catalog {
             Change::Remove(ItemId::Source(name)) => self.detach_source(&name),
             Change::Put(Item::Generations(known)) => self.put_generations(known),
             Change::Remove(ItemId::Generations(id)) => _ = self.remove_generations(id),
+            Change::Put(Item::Dropped(dropped)) => _ = self.drops.insert(dropped.id, dropped),
+            Change::Remove(ItemId::Dropped(id)) => _ = self.drops.remove(&id),
             Change::Put(Item::History(history)) => self.put_history(history),
             Change::Remove(ItemId::History(group)) => _ = self.histories.remove(&group),
             Change::Put(Item::Location(location)) => self.put_location(location),

@@ -1,12 +1,16 @@
 //! The values that the catalog stores. Their encodings are part of the cluster metadata, on disk and on the wire.
 
-use stoa_protocol::about::About;
+use std::sync::Arc;
+
+use stoa_protocol::about::{About, Subject};
 use stoa_protocol::backup::RestoreSource;
-use stoa_protocol::catalog::{FeatureGroup, FeatureView, GroupDefinition, ViewDefinition};
+use stoa_protocol::catalog::{FeatureGroup, FeatureView, GrantDefinition, GroupDefinition, ViewDefinition};
+use stoa_protocol::erasure::Salt;
 use stoa_protocol::extension::Extensions;
 use stoa_protocol::federation::{ClusterInfo, Deletion, FeatureSet};
 use stoa_protocol::generation::Generations;
 use stoa_protocol::history::HistoryDefinition;
+use stoa_protocol::kept_drop::DropId;
 use stoa_protocol::on_demand::OnDemand;
 use stoa_protocol::source::{SourceDefinition, StartPosition};
 use stoa_protocol::{FeatureGroupId, MapVersion};
@@ -90,6 +94,54 @@ pub struct HiddenGeneration {
     pub sources: Vec<(String, RestoreSource)>,
 }
 stoa_protocol::wire_struct!(HiddenGeneration { known, about, extensions, sources: list });
+
+/// A feature group or view that was dropped, and is kept so that the drop can be undone.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Dropped {
+    /// The ID that it had.
+    pub id: DropId,
+    /// The name that it had.
+    pub subject: Subject,
+    /// The last metadata version that had it.
+    pub version: MapVersion,
+    pub(crate) about: Option<About>,
+    pub(crate) extensions: Extensions,
+    pub(crate) object: DroppedObject,
+}
+stoa_protocol::wire_struct!(Dropped { id, subject, version, about, extensions, object });
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum DroppedObject {
+    Group(Arc<DroppedGroup>),
+    View(Arc<DroppedView>),
+}
+stoa_protocol::wire_enum!(DroppedObject { 1 => Group(x), 2 => View(x) });
+
+/// What is kept of a feature group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DroppedGroup {
+    /// Its definition.
+    pub known: KnownGroup,
+    /// The revisions that the erasure lists had at the drop. Keys that were listed later have only older rows.
+    pub erasures: Vec<(Salt, u64)>,
+    pub(crate) history: Option<KnownHistory>,
+    /// Without hidden generations. An archiver that is behind needs the switches.
+    pub(crate) generations: Option<KnownGenerations>,
+    /// The grants that ended with it. They do not come back, and only limit who may read the rows after an exchange.
+    pub(crate) grants: Vec<GrantDefinition>,
+    /// For a log, its view.
+    pub(crate) logged_view: Option<KnownView>,
+}
+stoa_protocol::wire_struct!(DroppedGroup { known, erasures: list, history, generations, grants: list, logged_view });
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct DroppedView {
+    pub known: KnownView,
+    /// Its features that were personal. The profiles of its training sets describe their values.
+    pub personal: Vec<String>,
+    pub log: Option<FeatureGroupId>,
+}
+stoa_protocol::wire_struct!(DroppedView { known, personal: list, log });
 
 /// What a cluster knows about its federation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

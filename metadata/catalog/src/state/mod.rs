@@ -11,6 +11,8 @@ pub use catalog::Catalog;
 pub(crate) use catalog::{chunks, not_found};
 pub use diff::{Change, Item, ItemId};
 pub use entries::{
-    Federation, HiddenGeneration, KnownGenerations, KnownGroup, KnownHistory, KnownSource, KnownView, Mirror,
+    Dropped, DroppedGroup, Federation, HiddenGeneration, KnownGenerations, KnownGroup, KnownHistory, KnownSource,
+    KnownView, Mirror,
 };
-pub(crate) use names::{name_of, subject_of, subject_of_view};
+pub(crate) use entries::{DroppedObject, DroppedView};
+pub(crate) use names::{name_of, name_of_view, subject_of, subject_of_view};

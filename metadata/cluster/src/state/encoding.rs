@@ -1,6 +1,6 @@
 //! The encoding of the cluster metadata in snapshots and diffs.
 
-use stoa_catalog::{Catalog, ErasureLog, Erasures, LoadRecords, Records, SourceProgress};
+use stoa_catalog::{Catalog, DropRecords, ErasureLog, Erasures, LoadRecords, Records, SourceProgress};
 use stoa_protocol::ClusterId;
 use stoa_protocol::codec::{DecodeError, Reader, Wire, get_list, put_list};
 use stoa_protocol::versions::{CATALOG_VERSION, MOVES_VERSION};
@@ -38,6 +38,8 @@ const HAS_GENERATIONS: u16 = 1 << 11;
 const HAS_REVOCATIONS: u16 = 1 << 12;
 /// Set in the format number if the load records follow the generations.
 const HAS_LOADS: u16 = 1 << 13;
+/// Set in the format number if the kept drops and their records follow the load records.
+const HAS_DROPS: u16 = 1 << 14;
 /// Set in the format number if the counters of sources follow their checkpoints.
 const HAS_SOURCE_COUNTS: u16 = 1 << 15;
 
@@ -50,6 +52,7 @@ impl ClusterMetadata {
         let format = self.format();
         let with_abouts = format > FORMAT_WITHOUT_ABOUTS;
         let counts = self.progress.count_chunks();
+        let drops = self.has_drops().then(|| self.catalog.clone().drop_chunks().chain(self.drop_records.chunks()));
         let sources = (format > FORMAT_WITHOUT_SOURCES)
             .then(|| self.catalog.clone().source_chunks().chain(self.progress.chunks()));
         let histories = (format > FORMAT_WITHOUT_HISTORIES)
@@ -66,9 +69,14 @@ impl ClusterMetadata {
         let catalog = catalog.chain(histories.into_iter().flatten()).chain(federation.into_iter().flatten());
         let catalog = catalog.chain(extensions.into_iter().flatten()).chain(generations.into_iter().flatten());
         let catalog = catalog.chain((!self.loads.is_empty()).then(|| self.loads.chunks()).into_iter().flatten());
+        let catalog = catalog.chain(drops.into_iter().flatten());
         let erasures = (!self.erasures.is_empty()).then(|| self.erasures.chunks()).into_iter().flatten();
         let log = (self.erasure_log != ErasureLog::default()).then(|| self.erasure_log.chunks()).into_iter().flatten();
         std::iter::once(head).chain(erasures).chain(log).chain(catalog).chain(std::iter::once(tail))
+    }
+
+    fn has_drops(&self) -> bool {
+        self.catalog.kept_drops().next().is_some() || !self.drop_records.is_empty()
     }
 
     /// The oldest format that can represent this state, so that older releases can read it for as long as they may be
@@ -98,6 +106,7 @@ impl ClusterMetadata {
         (format
             | self.progress.count_chunks().map_or(0, |_| HAS_SOURCE_COUNTS)
             | loads
+            | if self.has_drops() { HAS_DROPS } else { 0 }
             | federation
             | revocations
             | if self.erasure_log == ErasureLog::default() { 0 } else { HAS_ERASURE_LOG }
@@ -136,6 +145,7 @@ impl Wire for ClusterMetadata {
     fn get(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let format = u16::get(input)?;
         let (format, has_counts) = (format & !HAS_SOURCE_COUNTS, format & HAS_SOURCE_COUNTS != 0);
+        let (format, has_drops) = (format & !HAS_DROPS, format & HAS_DROPS != 0);
         let (format, has_loads) = (format & !HAS_LOADS, format & HAS_LOADS != 0);
         let (format, has_generations) = (format & !HAS_GENERATIONS, format & HAS_GENERATIONS != 0);
         let (format, has_extensions) = (format & !HAS_EXTENSIONS, format & HAS_EXTENSIONS != 0);
@@ -182,6 +192,10 @@ impl Wire for ClusterMetadata {
         }
         if has_loads {
             state.loads = LoadRecords::read(input)?;
+        }
+        if has_drops {
+            state.catalog.read_drops(input)?;
+            state.drop_records = DropRecords::read(input)?;
         }
         state.seeds = get_list(input, "seeds")?;
         state.next_id = Wire::get(input)?;

@@ -6,6 +6,7 @@ pub mod erasure_status;
 pub mod erasure_work;
 pub mod external_record;
 pub mod generation;
+pub mod kept_drop;
 pub mod purge;
 pub mod rebuild;
 pub mod restore_step;

@@ -98,19 +98,20 @@ impl StatusCommand {
         // Nodes of earlier releases reject these two requests.
         let (usages, open) = (successes(usages), successes(open));
         // Histories do not affect the health of the cluster, and are unknown while the metadata group has no leader.
-        let ((projects, default_quota, machines), histories, generations, unserved, federation) = join5(
+        let ((projects, default_quota, machines), histories, (generations, drops), unserved, federation) = join5(
             join3(
                 client.project_memory(STATUS_DEADLINE),
                 client.default_quota(STATUS_DEADLINE),
                 machines::warnings(&client, STATUS_DEADLINE),
             ),
             client.histories(STATUS_DEADLINE),
-            client.all_generations(STATUS_DEADLINE),
+            join(client.all_generations(STATUS_DEADLINE), client.kept_drops(None, STATUS_DEADLINE)),
             tokio::time::timeout(STATUS_DEADLINE, client.unserved_groups(None)),
             tokio::time::timeout(STATUS_DEADLINE, client.federation()),
         )
         .await;
         let (histories, generations) = (histories.unwrap_or_default(), generations.unwrap_or_default());
+        let drops = drops.unwrap_or_default();
         let unserved = unserved.ok().and_then(Result::ok).unwrap_or_default();
         let (federation, line) = federation.ok().and_then(|of| crate::federation::status::summary(&of.ok()?)).unzip();
         let responding = Vec::from_iter(usages.keys().copied());
@@ -120,6 +121,7 @@ impl StatusCommand {
             json["histories"] = histories.iter().map(history::status::json).collect();
             json["setting_mismatches"] = mismatches.iter().map(settings::json).collect();
             json["generations"] = generations.iter().map(rollback::status::json).collect();
+            json["kept_drops"] = drops.iter().map(rollback::drops::json).collect();
             json["unserved_groups"] = unserved.iter().map(unserved::json).collect();
             json["project_memory"] = quotas::memory::json(&projects);
             json["default_quota"] = default_quota.ok().as_ref().map(quotas::default::json).into();
@@ -134,6 +136,7 @@ impl StatusCommand {
                 .iter()
                 .flat_map(history::status::warnings)
                 .chain(generations.iter().flat_map(rollback::status::lines))
+                .chain(drops.iter().filter(|kept| kept.set.is_some()).map(rollback::drops::line))
                 .chain(mismatches.iter().map(settings::warning))
                 .chain(unserved.iter().filter_map(unserved::line))
                 .chain(quotas::memory::warnings(&projects))

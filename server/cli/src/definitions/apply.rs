@@ -15,6 +15,7 @@ use crate::common::terminal::{note, print_line};
 use crate::definitions::files::Files;
 use crate::definitions::require_confirmation::RequireConfirmation;
 use crate::recovery::rebuild::RebuildCommand;
+use crate::recovery::rollback::drops::report_kept;
 
 const EXAMPLES: &str = "Examples:
   stoa apply shop.yaml
@@ -44,12 +45,13 @@ impl ApplyCommand {
         let apply = async |accepted| {
             stoa_definitions::apply(&client.accepting(accepted), definitions.clone(), self.files.deletes()).await
         };
-        let Applied { defined, unchanged, deleted, losses, consequences, version, warnings, .. } =
+        let Applied { defined, unchanged, deleted, dropped, losses, consequences, version, warnings, .. } =
             accept::asking(accepted, apply).await?;
         warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
         accept::report(&consequences);
         // Confirm even if nothing changed, so that repeating the command repeats the check.
         let (unconfirmed, clusters) = (confirm(&client).await, confirm_clusters(&client).await);
+        report_kept(&client, &dropped).await;
         let status = self.confirmation.exit_status(&unconfirmed, clusters.as_deref());
         if self.options.json {
             let version = version.0;

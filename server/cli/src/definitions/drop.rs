@@ -6,12 +6,14 @@ use clap::{Args, Subcommand};
 use stoa_client::drops::Droppable;
 use stoa_client::{Accepted, AdminError, ConsequenceKind};
 use stoa_definitions::REVIEW_DEADLINE;
+use stoa_protocol::about::{FullName, Subject};
 use stoa_runtime::cli::Connect;
 
 use crate::common::accept::{self, AcceptArgs};
 use crate::common::confirm::{confirm, confirm_clusters};
 use crate::common::terminal::{note, print_line};
 use crate::definitions::require_confirmation::RequireConfirmation;
+use crate::recovery::rollback::drops::report_kept;
 
 /// The deadline of the catalog change.
 const DROP_DEADLINE: Duration = Duration::from_secs(10);
@@ -37,7 +39,7 @@ pub struct DropCommand {
 #[derive(Debug, Subcommand)]
 enum Target {
     /// Drop a version of a view and its named training sets. HTTP and Java callers fail at once. Rust and Python clients
-    /// that have it open can continue to read until its name is reused.
+    /// that have it open can continue to read until its name is reused. For a day, `stoa rollback` can undo the drop.
     View {
         /// Feature view, as PROJECT/NAME@VERSION.
         name: String,
@@ -47,7 +49,7 @@ enum Target {
         options: DropOptions,
     },
     /// Drop a version of a feature group. Drop its views, sources and grants first. Its rows become inaccessible immediately,
-    /// and their memory is freed within seconds to minutes.
+    /// and are kept for a day, so that `stoa rollback` can undo the drop.
     Group {
         /// Feature group, as PROJECT/NAME@VERSION.
         name: String,
@@ -168,6 +170,12 @@ impl DropOptions {
             0 if matches!(what, Droppable::Grant { .. }) => print_line(&format!("{label}: nothing to drop"))?,
             _ => print_line(&format!("{label}: dropped"))?,
         }
+        let subject = match what {
+            Droppable::View(name) => Some(Subject::View(FullName::parse("", name)?)),
+            Droppable::Group(name) => Some(Subject::Group(FullName::parse("", name)?)),
+            _ => None,
+        };
+        report_kept(&client, subject.as_slice()).await;
         Ok(self.confirmation.exit_status(&nodes, clusters.as_deref()))
     }
 }

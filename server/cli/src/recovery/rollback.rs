@@ -1,6 +1,7 @@
-//! `stoa rollback`: returns a feature group to its previous generation or to a time in its history, or discards a hidden
-//! generation.
+//! `stoa rollback`: returns a feature group to its previous generation or to a time in its history, undoes a drop, or
+//! discards what is kept for those.
 
+pub(crate) mod drops;
 pub(crate) mod status;
 pub(crate) mod target;
 
@@ -9,15 +10,17 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
-use stoa_client::FencedGeneration;
+use stoa_client::{AdminError, FencedGeneration};
 use stoa_env::QuicTransport;
 use stoa_erasure::count;
 use stoa_load::details;
+use stoa_protocol::ErrorCode;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::generation::{GenerationCommand, Generations};
 use stoa_protocol::search::LineageRequest;
 use stoa_protocol::text::timestamp;
 
+use self::drops::{Dropped, Drops};
 use self::target::Target;
 use crate::common::accept::{self, AcceptArgs};
 use crate::common::format::{duration, time};
@@ -34,19 +37,25 @@ const MORE: &str = "Examples:
   stoa rollback shop/prices@1 --yes
   stoa rollback shop/prices@1 --to 2027-03-01T02:00Z
   stoa rollback shop/prices@1 --discard previous --yes
+  stoa rollback shop/prices@1 --dropped group
+  stoa rollback shop/prices@1 --discard dropped --yes
 
-Replaced rows are kept for a day, or until their memory is needed. Any other rollback needs history.";
+Replaced and dropped rows are kept for a day, or until their memory is needed. Any other rollback needs history.";
 
 #[derive(Debug, Args)]
 #[command(after_help = MORE)]
 pub struct RollbackCommand {
-    /// Feature group, as PROJECT/NAME@VERSION.
+    /// Feature group or dropped view, as PROJECT/NAME@VERSION.
     group: String,
+    /// Undo the last drop of this name, or the first one after the time of --to. This is the default if no feature
+    /// group has the name.
+    #[arg(long, value_name = "KIND")]
+    dropped: Option<Dropped>,
     /// Return to the rows of this time, such as 2027-03-01T02:00Z or "2h ago". `previous` undoes the last replacement,
     /// restore or rollback.
     #[arg(long, value_name = "TIME", value_parser = Target::parse, conflicts_with = "discard")]
     to: Option<Target>,
-    /// Keep the current rows, and delete a hidden generation instead.
+    /// Keep the current rows, and delete a hidden generation or a kept drop instead.
     #[arg(long, value_name = "GENERATION")]
     discard: Option<Hidden>,
     /// Do not ask for confirmation. Without --to, writes from long after the last load must also be accepted.
@@ -67,12 +76,39 @@ enum Hidden {
     Staged,
     /// The rows that a rollback would bring back.
     Previous,
+    /// The dropped feature groups and views of this name.
+    Dropped,
 }
 
 impl RollbackCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let client = locate::client_for(&self.options.connect, &self.group).await?;
-        let generations = client.generations(&self.group).await?;
+        match (self.discard, self.dropped) {
+            (Some(Hidden::Dropped), _) => {
+                return self.discard_drops(&client, &Drops::find(&client, &self.group).await?).await;
+            }
+            (Some(_), Some(_)) => bail!("with --dropped, only --discard dropped applies"),
+            (None, Some(kind)) => {
+                return self.undo_drop(&client, &Drops::find(&client, &self.group).await?, kind).await;
+            }
+            (_, None) => {}
+        }
+        let error = match client.generations(&self.group).await {
+            Ok(generations) => return self.roll_back(client, generations).await,
+            Err(error) => error,
+        };
+        let is_missing =
+            matches!(&error, AdminError::Rejected { error, .. } if error.to_body().code == ErrorCode::NotFound);
+        if is_missing && self.discard.is_none() && self.to.is_none() {
+            let drops = Drops::find(&client, &self.group).await?;
+            if let Some(kind) = drops.default_kind() {
+                return self.undo_drop(&client, &drops, kind).await;
+            }
+        }
+        Err(error.into())
+    }
+
+    async fn roll_back(&self, client: Client, generations: Generations) -> anyhow::Result<u8> {
         if self.discard.is_some() {
             return self.change(&client, &generations).await;
         }
@@ -148,7 +184,7 @@ impl RollbackCommand {
         };
         let id = hidden.as_ref().map(|hidden| hidden.id).with_context(|| {
             let hint = "; a replacement or restore keeps one for a day, or until its memory is needed. With history, \
-                --to returns to any time";
+                --to returns to any time. To undo a drop, pass --dropped";
             format!("{name} has no {role} generation{}", if self.discard.is_none() { hint } else { "" })
         })?;
         let hidden = client.fence_generation(&self.group, id).await?;

@@ -8,7 +8,9 @@ use std::time::Duration;
 use stoa_catalog::{Principal, SharedLimit};
 use stoa_env::BootTime;
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
+use stoa_protocol::drops::DropRequest;
 use stoa_protocol::generation::{HOLD_US, Hold};
+use stoa_protocol::kept_drop::KeptDropCommand;
 use stoa_protocol::{ErrorBody, ErrorCode};
 use stoa_raft::metadata::MetadataCommand;
 
@@ -71,6 +73,10 @@ impl Metadata {
         let gone = match command.split().0 {
             MetadataCommand::Drop(request) => &self.ctx.state().catalog.ids_of(request),
             MetadataCommand::Change(change) => &change.gone,
+            MetadataCommand::KeptDrop(KeptDropCommand::Undo(undo)) => {
+                let replaced = undo.replaces.map(|id| self.ctx.state().catalog.ids_of(&DropRequest::Group(id)));
+                &replaced.unwrap_or_default()
+            }
             _ => return Ok(()),
         };
         gone.iter().try_for_each(|id| match id {

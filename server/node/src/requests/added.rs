@@ -91,6 +91,10 @@ impl Services {
                     decode_request::<Tagged<GenerationCommand>>(body)?.1.fields.value(CHECKED_AGAINST)?;
                 generations.change_generation(request!(ChangeGeneration), checked_against, attempt).await
             }
+            AddedKind::ListKeptDrops => Box::pin(generations.list_kept_drops(request!(ListKeptDrops), timeout)).await,
+            AddedKind::ChangeKeptDrop => {
+                Box::pin(generations.change_kept_drop(request!(ChangeKeptDrop), attempt)).await
+            }
             AddedKind::HoldGroups => {
                 let request = request!(HoldGroups);
                 backups.record_older_lease(&request, client_version!(HoldGroups));

@@ -270,9 +270,12 @@ impl Services {
                 let (who, Empty) = request!(Memory);
                 let mut memory = self.writes.memory.memory();
                 for group in &mut memory.groups {
-                    let known = catalog.stored_group(group.group).map(|known| &known.group);
+                    let kept = catalog.kept_group(group.group).map(|dropped| &dropped.known);
+                    let known = catalog.stored_group(group.group).or(kept).map(|known| &known.group);
                     if known.is_some_and(|known| catalog.visibility(&who, known) == Visibility::Nothing) {
                         group.name = format!("group {}", group.group);
+                    } else if kept.is_some() {
+                        group.name += " (dropped)";
                     } else if catalog.hidden(group.group).is_some() {
                         group.name += if catalog.is_retired(group.group) { " (previous)" } else { " (staged)" };
                     }

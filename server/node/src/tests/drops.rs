@@ -47,7 +47,7 @@ async fn every_node_has_a_drop_when_it_returns_and_views_follow_without_the_meta
 }
 
 #[tokio::test]
-async fn a_node_whose_catalog_lags_learns_of_a_drop_from_the_partition() {
+async fn a_node_whose_catalog_lags_learns_of_a_discarded_drop_from_the_partition() {
     let cluster = Cluster::formed(1, 3).await;
     let client = client(&cluster).await;
     define(&client, 1).await;
@@ -64,6 +64,7 @@ async fn a_node_whose_catalog_lags_learns_of_a_drop_from_the_partition() {
     cluster.net.lose(id, Kind::Follow);
 
     drop_both(&client).await;
+    client.discard_drop(&client.kept_drops(None, LIMIT).await.unwrap()[0]).await.unwrap();
     let has_ended =
         || node.services.replicas.table.all_hosted()[0].view.definition(group).is_some_and(|group| group.has_ended());
     until("the partition's log has the drop", has_ended).await;

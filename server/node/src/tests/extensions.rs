@@ -161,6 +161,11 @@ async fn only_changes_with_extensions_need_their_cluster_version() {
 async fn every_added_operation_checks_the_callers_permissions() {
     let (cluster, client, _) = started().await;
     let change = plan(&client, "b").await;
+    let spare = "{kind: feature_group, project: shop, name: spare, version: 1, entity: item, event_time: none, \
+                 features: [{name: number, type: Int64}]}";
+    apply(&client, spare).await;
+    let dropped = client.group("shop/spare@1").await.unwrap().definition().id;
+    super::schemas::remove(&client, &stoa_client::Droppable::Group("shop/spare@1".into())).await.unwrap();
     apply(&client, "{kind: project, name: shop, access: {owners: [anna], writers: [bert], readers: [rita]}}").await;
     let leader = cluster.metadata_leader().await;
     leader.services.ctx.wait_version(client.catalog_version(), LIMIT).await.unwrap();
@@ -240,7 +245,11 @@ async fn every_added_operation_checks_the_callers_permissions() {
             AddedKind::RecordLoad => (Load::new(&group, LoadMode::Merge, ""), 0_u64).to_bytes(),
             AddedKind::ReportChecks => ((group.id, 0_u64), stoa_protocol::checks::CheckResults::default()).to_bytes(),
             // These leave out what the caller may not see.
-            AddedKind::ListErasures | AddedKind::ListHistoryWork | AddedKind::GetDefaultQuota => continue,
+            AddedKind::ListErasures
+            | AddedKind::ListHistoryWork
+            | AddedKind::GetDefaultQuota
+            | AddedKind::ListKeptDrops => continue,
+            AddedKind::ChangeKeptDrop => stoa_protocol::kept_drop::KeptDropCommand::Discard(dropped.into()).to_bytes(),
             // Only a development cluster has any, and whoever may back up a project needs them.
             AddedKind::GetDirectoryChanges => continue,
             AddedKind::UpdateErasures => stoa_protocol::erasure_status::ErasureUpdate::Settle.to_bytes(),

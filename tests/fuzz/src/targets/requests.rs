@@ -137,6 +137,8 @@ fn added(kind: AddedKind, body: &[u8]) {
         AddedKind::ListGenerations => drop(canonical::<stoa_protocol::generation::GenerationList>(body)),
         AddedKind::ChangeGeneration => drop(canonical::<stoa_protocol::generation::GenerationCommand>(body)),
         AddedKind::ListRecentWrites => drop(canonical::<stoa_protocol::recent_writes::RecentWrites>(body)),
+        AddedKind::ListKeptDrops => drop(canonical::<stoa_protocol::kept_drop::KeptDrops>(body)),
+        AddedKind::ChangeKeptDrop => drop(canonical::<stoa_protocol::kept_drop::KeptDropCommand>(body)),
         AddedKind::HoldGroups => drop(canonical::<stoa_protocol::generation::Hold>(body)),
         AddedKind::FenceGeneration => drop(canonical::<stoa_protocol::generation::Fenced>(body)),
         AddedKind::ListRevocations => drop(canonical::<(Option<String>, Option<Rule>)>(body)),

@@ -8,6 +8,7 @@
 //! not filter new writes; `writes/erasure_filter.rs` does. Start at [`Eraser::erase`], then read `rows.rs` and
 //! `purge/`.
 
+mod kept_groups;
 mod key_features;
 mod logged_writes;
 pub(crate) mod purge;

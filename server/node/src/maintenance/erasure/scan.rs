@@ -75,6 +75,9 @@ impl Eraser {
         let (deadline, log_deadline) = (self.ctx.now().plus(timeout), self.ctx.now().plus(log_time_max));
         self.ctx.wait_version(scan.version, timeout / 2).await?;
         let state = self.ctx.state();
+        if let Some(dropped) = state.catalog.kept_group(scan.group) {
+            return Box::pin(self.scan_kept_group((&who, &scan), (&state, dropped), deadline)).await;
+        }
         let group = known_group(&state, scan.group)?;
         state.catalog.may_define(&who, &group.project)?;
         if scan.unapplied_us.len() > UNAPPLIED_MAX {

@@ -250,9 +250,9 @@ impl GarbageCollector {
     }
 }
 
-/// The dropped feature groups in a partition that have not been given the shortest retention yet.
+/// The deleted feature groups in a partition that have not been given the shortest retention yet.
 fn dropped<'d>(state: &'d ClusterMetadata, definitions: &'d [FeatureGroup]) -> impl Iterator<Item = &'d FeatureGroup> {
-    definitions.iter().filter(|group| !group.has_ended() && state.was_dropped(group.id))
+    definitions.iter().filter(|group| !group.has_ended() && state.is_deleted(group.id))
 }
 
 /// The interval between passes: a fraction of the shortest retention of any row or tombstone.

@@ -1,15 +1,19 @@
-//! Discards staged and previous [generations](super) that are old or abandoned, or whose memory is needed. It runs on
-//! the metadata leader.
+//! Discards staged and previous [generations](super) and kept drops that are old or abandoned, or whose memory is
+//! needed. It runs on the metadata leader.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use stoa_catalog::Principal;
+use stoa_cluster::records::RecordChange;
 use stoa_env::BootTime;
-use stoa_protocol::FeatureGroupId;
 use stoa_protocol::generation::{ABANDONED_AFTER_US, Cause, EVICT_AT_PERCENT, GenerationCommand, PREVIOUS_KEPT_US};
+use stoa_protocol::kept_drop::{DropId, KeptDropCommand};
 use stoa_protocol::message::{Empty, Kind, MemoryUsageAnswer};
+use stoa_protocol::{FeatureGroupId, PartitionSetId};
+use stoa_raft::metadata::{ClusterMetadata, MetadataMachine};
 
 use super::GenerationManager;
 use crate::context::PEER_TIMEOUT;
@@ -39,13 +43,19 @@ impl Reason {
     }
 }
 
-/// Since when each reason has applied to a generation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Kept {
+    Generation(FeatureGroupId),
+    Drop(DropId),
+}
+
+/// Since when each reason has applied to a generation or drop.
 #[derive(Default)]
-struct Timers(BTreeMap<(FeatureGroupId, Reason), BootTime>);
+struct Timers(BTreeMap<(Kept, Reason), BootTime>);
 
 impl Timers {
     /// Returns the first of the current candidates that is due.
-    fn next(&mut self, candidates: &[(FeatureGroupId, Reason)], now: BootTime) -> Option<(FeatureGroupId, Reason)> {
+    fn next(&mut self, candidates: &[(Kept, Reason)], now: BootTime) -> Option<(Kept, Reason)> {
         self.0 = candidates.iter().map(|key| (*key, self.0.get(key).copied().unwrap_or(now))).collect();
         let due = *candidates.iter().find(|key| now.since(self.0[*key]) >= key.1.delay())?;
         // Discarding this generation may free enough memory, so restart the timers of the memory-related reasons.
@@ -57,24 +67,37 @@ impl Timers {
 pub(crate) async fn run(manager: Arc<GenerationManager>) {
     let mut states = manager.ctx.subscribe();
     let mut timers = Timers::default();
-    while states.wait_for(|state| state.catalog.has_hidden()).await.is_ok() {
+    while states
+        .wait_for(|state| state.catalog.has_hidden() || state.catalog.kept_drops().next().is_some())
+        .await
+        .is_ok()
+    {
         let candidates = if manager.metadata.table.leads_metadata() { manager.discardable().await } else { Vec::new() };
-        if let Some((id, reason)) = timers.next(&candidates, manager.ctx.now()) {
-            let group = manager.ctx.state().catalog.generations(id).map(|of| of.name.to_string());
-            let attempt = Attempt { timeout: PEER_TIMEOUT, id: None };
-            if manager.change_generation((Principal::Node, GenerationCommand::Discard(id)), None, attempt).await.is_ok()
-            {
-                tracing::warn!(group, generation = id.0, ?reason, "discarded a hidden generation");
+        let (state, attempt) = (manager.ctx.state(), Attempt { timeout: PEER_TIMEOUT, id: None });
+        match timers.next(&candidates, manager.ctx.now()) {
+            Some((Kept::Generation(id), reason)) => {
+                let group = state.catalog.generations(id).map(|of| of.name.to_string());
+                let command = (Principal::Node, GenerationCommand::Discard(id));
+                if manager.change_generation(command, None, attempt).await.is_ok() {
+                    tracing::warn!(group, generation = id.0, ?reason, "discarded a hidden generation");
+                }
             }
+            Some((Kept::Drop(id), reason)) => {
+                let definition = state.catalog.kept_drop(id).map(|dropped| dropped.subject.to_string());
+                if manager.change_kept_drop((Principal::Node, KeptDropCommand::Discard(id)), attempt).await.is_ok() {
+                    tracing::warn!(definition, ?reason, "discarded a kept drop");
+                }
+            }
+            None => {}
         }
         stoa_env::sleep(RUN_EVERY).await;
     }
 }
 
 impl GenerationManager {
-    /// The generations that could be discarded, with the reasons, starting with the feature group that switched
-    /// generations longest ago.
-    async fn discardable(&self) -> Vec<(FeatureGroupId, Reason)> {
+    /// What could be discarded, with the reasons, starting with the feature group that switched generations longest
+    /// ago. Drops come last.
+    async fn discardable(&self) -> Vec<(Kept, Reason)> {
         let (state, now_us) = (self.ctx.state(), self.clock.cluster_time_us());
         let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
         let mut usages = self.ctx.broadcast::<MemoryUsageAnswer>(&nodes, Kind::Room, &Empty, RUN_EVERY).await;
@@ -120,7 +143,34 @@ impl GenerationManager {
                 found.extend(full.contains(&set).then_some((staged.id, Reason::MemoryFull)));
             }
         }
-        found
+        let drops = self.discardable_drops(&nearly_full, now_us).await.into_iter().flatten();
+        found.into_iter().map(|(id, reason)| (Kept::Generation(id), reason)).chain(drops).collect()
+    }
+
+    /// A drop gives way to a node's memory limit, the largest first, but never to a quota: that is its owner's choice.
+    /// This also records the time of new drops.
+    async fn discardable_drops(
+        &self,
+        nearly_full: &BTreeSet<PartitionSetId>,
+        now_us: i64,
+    ) -> Option<Vec<(Kept, Reason)>> {
+        let replica = self.metadata.table.metadata_leader()?;
+        let state = replica.query_machine(|machine: &MetadataMachine| machine.state().clone()).await.ok()?;
+        let ClusterMetadata { catalog, drop_records, .. } = &state;
+        if catalog.kept_drops().any(|dropped| drop_records.dropped_us(dropped.id).is_none()) {
+            let attempt = Attempt { timeout: PEER_TIMEOUT, id: None };
+            _ = Box::pin(self.metadata.propose_record(RecordChange::DateDrops, attempt)).await;
+        }
+        let is_old = |id: &DropId| drop_records.dropped_us(*id).is_some_and(|us| us < now_us - PREVIOUS_KEPT_US);
+        let old = catalog.kept_drops().map(|dropped| dropped.id).filter(is_old);
+        let mut needed = Vec::from_iter(catalog.kept_groups().map(|dropped| &dropped.known.group));
+        needed.retain(|group| nearly_full.contains(&group.set));
+        if !needed.is_empty() {
+            let bytes = BTreeMap::from_iter(self.memory.memory().groups.iter().map(|of| (of.group, of.used.total)));
+            needed.sort_by_key(|group| Reverse(bytes.get(&group.id).copied()));
+        }
+        let needed = needed.into_iter().map(|group| (Kept::Drop(group.id.into()), Reason::MemoryNeeded));
+        Some(old.map(|id| (Kept::Drop(id), Reason::Expired)).chain(needed).collect())
     }
 }
 
@@ -131,12 +181,12 @@ mod tests {
     #[test]
     fn a_reason_must_last_and_memory_is_freed_one_generation_at_a_time() {
         let (mut timers, at) = (Timers::default(), |seconds| BootTime(0).plus(Duration::from_secs(seconds)));
-        let old = (FeatureGroupId(1), Reason::Expired);
+        let old = (Kept::Generation(FeatureGroupId(1)), Reason::Expired);
         for (seconds, candidates) in [(0, &[old][..]), (10, &[]), (3_000, &[old]), (6_000, &[old])] {
             assert_eq!(timers.next(candidates, at(seconds)), None);
         }
         assert_eq!(timers.next(&[old], at(6_600)), Some(old));
-        let both = [2, 3].map(|id| (FeatureGroupId(id), Reason::MemoryNeeded));
+        let both = [2, 3].map(|number| (Kept::Drop(DropId { number }), Reason::MemoryNeeded));
         assert_eq!([7_000, 7_005].map(|now| timers.next(&both, at(now))), [None, Some(both[0])]);
         assert_eq!([7_006, 7_011].map(|now| timers.next(&both[1..], at(now))), [None, Some(both[1])]);
     }

@@ -5,11 +5,12 @@
 //! with the new rows, then *sealed*, which ends the fill, and becomes current at the *switch*. The generation that it
 //! replaces is kept for a rollback, and is called *previous* or *retired*.
 //!
-//! All state is in the metadata. The loop in `cleanup.rs` discards staged and previous generations that are no longer
-//! needed. This service does not route rows between generations; `writes/generations.rs` does. Start at
+//! All state is in the metadata. The loop in `cleanup.rs` discards staged and previous generations, and kept drops,
+//! that are no longer needed. This service does not route rows between generations; `writes/generations.rs` does. Start at
 //! [`GenerationManager::change_generation`].
 
 mod cleanup;
+mod kept_drops;
 mod loads;
 mod restore_steps;
 

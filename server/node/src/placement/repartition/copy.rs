@@ -168,7 +168,7 @@ impl Copier<'_> {
         let after = self.copied_through.iter().copied().min().unwrap_or_default();
         let targets = self.plan.targets.iter().map(Part::hashes).collect();
         let export = move |machine: &PartitionMachine| {
-            machine.partition().export(source, after, targets, |group| !state.was_dropped(group))
+            machine.partition().export(source, after, targets, |group| !state.is_deleted(group))
         };
         self.source.replica.query_machine(export).await
     }

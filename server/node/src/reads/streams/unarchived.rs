@@ -250,7 +250,7 @@ impl ChangeStreams {
     pub(super) fn is_needed(&self, state: &ClusterMetadata, stream: Stream, through: LogIndex) -> bool {
         // A node that has lost its copy of the metadata knows no feature groups at first.
         let current = state.catalog.current_generation(stream.group);
-        let Some(known) = state.catalog.group(current) else { return !state.was_dropped(stream.group) };
+        let Some(known) = state.catalog.group(current) else { return !state.is_deleted(stream.group) };
         let archiver = state.consumers_of(current).find(|consumer| is_archiver(state, consumer));
         stream.incarnation >= stream_of(state, &known.group, stream.partition).incarnation
             && archiver.is_some_and(|archiver| !self.has_acknowledged(state, archiver, stream.partition, through))
@@ -265,7 +265,8 @@ pub(super) fn offline_archivers(state: &ClusterMetadata) -> impl Iterator<Item =
 }
 
 fn generation(state: &ClusterMetadata, id: FeatureGroupId) -> Option<FeatureGroup> {
-    let stored = state.catalog.stored_group(id).map(|known| known.group.clone());
+    let kept = state.catalog.kept_group(id).map(|dropped| &dropped.known);
+    let stored = state.catalog.stored_group(id).or(kept).map(|known| known.group.clone());
     stored.or_else(|| Some(state.catalog.discarded(id)?.0))
 }
 

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use stoa_catalog::{Principal, Visibility};
+use stoa_catalog::{Catalog, Principal, Visibility};
 use stoa_env::BootTime;
 use stoa_protocol::memory_quota::{GroupUsage, NodeUsage, ProjectMemory};
 use stoa_protocol::versions::QUALITY_VERSION;
-use stoa_protocol::{FeatureGroupId, MapVersion};
+use stoa_protocol::{FeatureGroup, FeatureGroupId, MapVersion};
 use stoa_raft::metadata::ClusterMetadata;
 
 use super::MemoryAdmission;
@@ -134,8 +134,7 @@ impl MemoryAdmission {
     /// The response to [`WANTS_USAGE`](stoa_protocol::memory_quota::WANTS_USAGE).
     pub(crate) fn usage_for(&self, who: &Principal, is_detailed: bool) -> NodeUsage {
         let (catalog, mut usage) = (&self.ctx.state().catalog, NodeUsage::default());
-        let sees =
-            |id| catalog.group(id).is_some_and(|known| catalog.visibility(who, &known.group) != Visibility::Nothing);
+        let sees = |id| charged(catalog, id).is_some_and(|group| catalog.visibility(who, group) != Visibility::Nothing);
         usage.projects = self.project_memory();
         usage.projects.retain_mut(|of| {
             of.groups.retain(|group| is_detailed && sees(group.id));
@@ -156,8 +155,8 @@ impl MemoryAdmission {
         let Totals { groups, unloaded, tombstones, rows } = self.sum_replicas(&state);
         let mut projects: BTreeMap<_, _> =
             catalog.memory_quotas().map(|(name, _)| (name.to_owned(), ProjectMemory::default())).collect();
-        for (known, usage) in groups.into_iter().filter_map(|(id, usage)| Some((catalog.group(id)?, usage))) {
-            projects.entry(known.group.project.clone()).or_default().groups.push(usage);
+        for (group, usage) in groups.into_iter().filter_map(|(id, usage)| Some((charged(catalog, id)?, usage))) {
+            projects.entry(group.project.clone()).or_default().groups.push(usage);
         }
         let mirrored = projects.values().filter(|of| of.groups.iter().any(|group| group.is_mirror)).count();
         let (budget, is_starting) = (self.mirror_budget(&state, rows, mirrored), self.is_replaying_logs(&state));
@@ -181,7 +180,7 @@ impl MemoryAdmission {
     }
 
     /// Sums the memory of this node's replicas by feature group. Free slots do not count, because a project cannot
-    /// release them. Nor do dropped generations, or the second copy during a split or merge.
+    /// release them. Nor do discarded generations, or the second copy during a split or merge.
     fn sum_replicas(&self, state: &ClusterMetadata) -> Totals {
         let (catalog, mut totals) = (&state.catalog, Totals::default());
         let in_use: BTreeSet<_> = state.map.partitions_in_use().map(|of| of.id).collect();
@@ -199,10 +198,13 @@ impl MemoryAdmission {
             }
         }
         for (id, (bytes, unloaded, tombstones)) in generations {
-            let Some(group) = catalog.stored_group(id).map(|known| &known.group) else { continue };
+            let Some(group) = charged(catalog, id) else { continue };
             let current = catalog.generations(id).map_or(id, |of| of.current.id);
             let usage = totals.groups.entry(current).or_default();
             (usage.id, usage.group) = (current, group.full_name());
+            if catalog.kept_group(id).is_some() {
+                usage.group += " (dropped)";
+            }
             usage.is_mirror = !catalog.is_primary(&group.project);
             usage.bytes += bytes;
             if id != current {
@@ -243,6 +245,11 @@ impl MemoryAdmission {
         self.meter.uptime(self.ctx.now()) < STARTUP
             && local.any(|of| self.table.hosted(of.id).is_none_or(|hosted| !hosted.replica.is_caught_up()))
     }
+}
+
+/// A feature group or generation whose rows count toward its project's quota.
+fn charged(catalog: &Catalog, id: FeatureGroupId) -> Option<&FeatureGroup> {
+    catalog.stored_group(id).or_else(|| Some(&catalog.kept_group(id)?.known)).map(|known| &known.group)
 }
 
 fn apply_limits(of: &mut ProjectMemory, before: Option<&ProjectMemory>, budget: Option<MirrorBudget>) {

@@ -291,14 +291,14 @@ impl Eraser {
         hosted: &HostedReplica,
         round: MapVersion,
     ) -> Result<(), String> {
-        let (end, purges) = (self.ctx.now().plus(PEER_TIMEOUT), state.purges());
+        let purges = state.purges();
         let lists = state.erasures.lists().filter(|list| !purges.has_purged(list.id().salt, list.revision()));
         let scopes = Vec::from_iter(lists.map(|list| &list.id().scope));
         let is_covered = |group: &&FeatureGroup| scopes.iter().any(|scope| scope.covers(group));
         let check_dropped = || {
-            // An erasure does not delete from a dropped feature group or a discarded generation.
+            // An erasure does not delete from a discarded feature group or generation.
             let (definitions, reader) = (hosted.view.definitions(), hosted.view.reader());
-            let mut dropped = definitions.iter().filter(is_covered).filter(|group| state.was_dropped(group.id));
+            let mut dropped = definitions.iter().filter(is_covered).filter(|group| state.is_deleted(group.id));
             match dropped.any(|group| reader.statistics(group.id, 0).rows > 0) {
                 true => Err("removing the rows of a dropped feature group".to_owned()),
                 false => Ok(()),
@@ -306,10 +306,12 @@ impl Eraser {
         };
         // Check before proposing anything too, so that retries during a long wait do not fill the log.
         check_dropped()?;
+        let end = self.ctx.now().plus(PEER_TIMEOUT);
         self.writes.await_filtered_writes(hosted, end).await.map_err(|error| error.message)?;
         // This entry has no timestamp, so that a purge under wrong clocks does not move the partition's time.
         self.table.commit(hosted, Command::Noop, end).await.map_err(|error| error.message)?;
         check_dropped()?;
+        Box::pin(self.erase_kept_groups(state, hosted)).await.map_err(|error| error.message)?;
 
         // The log can hold a rejected write to a feature group that the partition does not know.
         let partition = hosted.replica.partition();
@@ -319,7 +321,7 @@ impl Eraser {
         let definitions = hosted.view.definitions();
         let groups = BTreeSet::from_iter(definitions.iter().chain(placed).filter(is_covered).map(|group| group.id));
         let command = Command::Purge { round, groups: Vec::from_iter(groups) };
-        self.table.commit(hosted, command, end).await.map_err(|error| error.message)
+        self.table.commit(hosted, command, self.ctx.now().plus(PEER_TIMEOUT)).await.map_err(|error| error.message)
     }
 }
 
