@@ -24,7 +24,7 @@ impl ClusterMetadata {
         self.fields.value(CORRECTIONS).ok().flatten().unwrap_or_default().all.into_iter().collect()
     }
 
-    /// A previous generation keeps its entry, because a rollback brings its aggregates back.
+    /// A previous generation or kept drop keeps its entry, because a rollback brings its aggregates back.
     pub(crate) fn record_corrections(&mut self, before: &Catalog) {
         if self.cluster_version < EXACT_VERSION {
             return;
@@ -36,7 +36,7 @@ impl ClusterMetadata {
             let last_us = read.map(|partition| partition.reported_us).max().max(all.get(&source.group).copied());
             all.extend(last_us.map(|us| (source.group, us)));
         }
-        let all = Vec::from_iter(all.into_iter().filter(|(id, _)| self.catalog.stored_group(*id).is_some()));
+        let all = Vec::from_iter(all.into_iter().filter(|(id, _)| !self.is_deleted(*id)));
         self.fields.set(CORRECTIONS, (!all.is_empty()).then_some(&Corrections { all }));
     }
 }

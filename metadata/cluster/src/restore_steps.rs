@@ -133,9 +133,9 @@ impl ClusterMetadata {
         self.fields.set(tag, (!takeovers.all.is_empty()).then_some(&takeovers));
     }
 
-    /// A previous generation keeps its entry, because a rollback brings its aggregates back.
+    /// A previous generation or kept drop keeps its entry, because a rollback brings its aggregates back.
     fn store_skipped_rebuilds(&mut self, skipped: BTreeMap<FeatureGroupId, i64>) {
-        let all = Vec::from_iter(skipped.into_iter().filter(|(id, _)| self.catalog.stored_group(*id).is_some()));
+        let all = Vec::from_iter(skipped.into_iter().filter(|(id, _)| !self.is_deleted(*id)));
         self.fields.set(SKIPPED_REBUILDS, (!all.is_empty()).then_some(&SkippedRebuilds { all }));
     }
 

@@ -56,9 +56,10 @@ fn base_statement(kind: Kind) -> Option<Statement> {
     Some(match kind {
         K::Apply | K::Change => OF_DEFINITIONS,
         K::Drop => Has(&[DeleteRows, BreakReaders, DeleteTrainingSets]),
-        // A load of a table's changes can delete most rows. Other writes name each row that they change.
-        K::Write | K::Backup => Has(&[DeleteRows]),
-        K::ChangeTraining => Has(&[LabelLeak]),
+        // A load of a table's changes can delete most rows, and a load of events can repeat earlier ones.
+        K::Write => Has(&[DeleteRows, CountTwice]),
+        K::Backup => Has(&[DeleteRows]),
+        K::ChangeTraining => Has(&[LabelLeak, CountTwice]),
         K::Restore => Harmless("it merges rows by event time"),
         K::Replace => Harmless("it writes a mirror, which its source can fill again"),
         K::Register => Harmless("it names the one consumer that it changes"),
