@@ -20,7 +20,7 @@ from waiting import until
 
 SCORES, BUYS = GROUPS = "shop/scores", "shop/buys"
 TABLES = CUSTOMER, *table(SCORES, history=True), *table(BUYS, history=True, aggregates=SUMS)
-DELETE, TAKE_OVER = "Accept these consequences? [y/N]", "Take over the history? [y/N]"
+DELETE, TAKE_OVER = "Accept these consequences? [y/N]", "Take over the history? [y/n]"
 
 
 def write(cluster, value, **options):
@@ -135,8 +135,11 @@ def test_a_copy_takes_over_the_tables_only_when_confirmed_and_only_once(testbed,
     copy.up()
     archiver = copy.archiver()
 
-    declined = converse(copy, ("restore", backups), (TAKE_OVER, "n"))
-    assert declined.code == 0 and "rebuild the aggregates of shop/buys@1" in declined.output
+    assert converse(copy, ("restore", backups), (TAKE_OVER, "")).code == 0
+    assert problems(copy, "takeover") == [BUYS, SCORES]
+    declined = converse(copy, ("restore", backups, "--merge"), (TAKE_OVER, "n"))
+    assert declined.code == 0 and "--merge --continue-history" in declined.output
+    until(lambda: not problems(copy, "takeover"))
     copy.must("restore", backups, "--merge", "--yes")
     write(copy, 4)
     assert "has a gap" in copy.train(SCORES, [(1, ago())], wait=True)
@@ -403,8 +406,38 @@ def test_a_forced_promotion_continues_the_history_if_that_is_confirmed(federatio
     assert code == 0 and "take over the history tables of cluster" in plan
     finish(home)
     assert home.train(SCORES, [(1, before)], wait=True) == [1]
-    assert home.read(SCORES, [1]) == [2]
+    assert home.read(SCORES, [1]) == [2] and not problems(home, "refill")
     assert home.read(BUYS, [1]) == home.train(BUYS, [(1, ago())], wait=True) == [[2, 3]]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("replacement", ["mirrored", "lost"])
+def test_health_reports_a_replacement_that_a_promoted_mirror_has_missed(federation, replacement):
+    def replace():
+        rows = [{"customer_id": 1, "at": ago(), "n": 2}]
+        member.client().group(f"{SCORES}@1").write(rows, replace=True, progress=False)
+
+    home, member = federation
+    home.apply(project("shop", cluster="ranking", mirrors=["home"]), *TABLES[:3])
+    member.write(SCORES, {1: 1, 2: 1})
+    archive(member)
+    dump = "dump", f"{SCORES}@1", "m.parquet", "--mirror", "--overwrite"
+    until(lambda: home.run(*dump).output, lambda said: "wrote 2" in said)
+    if replacement == "lost":
+        home.kill()
+        replace()
+        archive(member)
+        member.kill()
+        home.launch()
+    else:
+        replace()
+        until(lambda: home.run(*dump).output, lambda said: "wrote 1" in said)
+        archive(member)
+        member.kill()
+    home.until_ok("federation", "promote", "shop", "--to", "home", "--force", "--yes", "--continue-history")
+    archive(home)
+    assert home.read(SCORES, [1, 2]) == [2, 1 if replacement == "lost" else "not_found"]
+    assert problems(home, "refill") == [SCORES] * (replacement == "lost")
 
 
 @pytest.mark.full

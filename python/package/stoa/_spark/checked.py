@@ -22,7 +22,7 @@ from ..errors import InvalidInput, Unaccepted
 from . import shuffle
 from .columns import Columns
 from .credentials import Credentials
-from .order import check_order
+from .order import order_refusal
 from .serverless import explaining_serverless
 from .shuffle import BUCKETS, Checksums, Packer
 from .tasks import collect, task_errors
@@ -79,13 +79,13 @@ def checked_frame(group: Group, frame: Any, options: WriteOptions, meter: Meter)
             check.notes.clear()
         if any(len(check.bad) < check.rows_bad for check in checks):
             header.notes.append(f"only the first {_TASK_BAD_ROWS_MAX} invalid rows of each Spark partition are listed")
-        # Invalid rows are reported first.
-        if options.get("on_bad") == "skip" or not any(check.rows_bad for check in checks):
-            check_order(job.target, token, frame.columns, columns, pieces)
         checks.insert(0, replace(header, rows_read=0, rows_bad=0, bad=[], checks=[]))
         sums = sum((one.checksums for one in summaries), shuffle.checksums([]))
         rows = CheckedFrame(pieces, columns.signature(), checks, sums, meter)
         rows.overlap = next((one.overlap for one in summaries if one.overlap), None)
+        # Invalid rows are reported first.
+        if options.get("on_bad") == "skip" or not any(check.rows_bad for check in checks):
+            rows.unordered = order_refusal(job.target, token, frame.columns, columns, pieces)
         yield rows
     finally:
         # This frees the cache. A failure must not hide the outcome of the load.
@@ -98,6 +98,8 @@ class CheckedFrame:
 
     overlap: Unaccepted | None = None
     """The refusal of events that the online store has counted."""
+    unordered: InvalidInput | None = None
+    """The refusal of different rows of one key. It does not apply to the repeat of a completed load."""
 
     def __init__(self, pieces: Any, signature: str, checks: list[Part], checksums: Checksums, meter: Meter) -> None:
         self._pieces, self.checks, self._checksums, self._meter = pieces, checks, checksums, meter

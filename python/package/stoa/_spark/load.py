@@ -34,6 +34,8 @@ def write_spark(group: Group, frame: Any, options: WriteOptions, meter: Meter) -
         checked_frame(group, frame, options, meter) as rows,
         LoadJob(group, options, input=_INPUT, identity=rows.identity, started=started) as job,
     ):
+        if rows.unordered and not job.skipped:
+            raise rows.unordered
         job.accept(rows.checks, rows.overlap)
         if options.get("dry_run"):
             return job.finish(rows.checks)
@@ -55,6 +57,8 @@ def backfill_spark(group: Group, frame: Any, options: WriteOptions, meter: Meter
     def write(token: BackfillToken) -> list[BackfillPart]:
         # Invalid rows raise here, so that the backfill is recorded as failed.
         check()
+        if rows.unordered:
+            raise rows.unordered
         variables = {} if token.storage.is_local else s3_variables()
         return rows.map_parts(partial(_backfill_part, Credentials(group._link.settings), variables, token))
 

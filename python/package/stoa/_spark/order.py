@@ -22,16 +22,19 @@ from .credentials import Credentials
 from .tasks import collect, task_errors
 
 
-def check_order(group: _native.Group, token: LoadToken, names: list[str], columns: Columns, pieces: Any) -> None:
+def order_refusal(
+    group: _native.Group, token: LoadToken, names: list[str], columns: Columns, pieces: Any
+) -> InvalidInput | None:
     """Runs a job over the cached `pieces`, unless event times or aggregates make any rows valid."""
     if group.event_time() or group.has_aggregates():
-        return
-    _refuse_unordered(group, pa.table([pa.nulls(1)] * len(names), names), token.options)
+        return None
+    if refusal := _refusal(group, pa.table([pa.nulls(1)] * len(names), names), token.options):
+        return refusal
     # All rows of a key are in one bucket.
     buckets = pieces.where(f"bucket != {shuffle.RESULTS}").repartition("bucket").sortWithinPartitions("position")
     task = partial(_order_task, Credentials(token.link.settings), token.group, token.options, columns.exact_keys())
-    for refusal in collect(buckets.mapInArrow(task, shuffle.SCHEMA)):
-        raise refusal
+    refusals: list[InvalidInput] = collect(buckets.mapInArrow(task, shuffle.SCHEMA))
+    return refusals[0] if refusals else None
 
 
 def _order_task(
@@ -40,9 +43,7 @@ def _order_task(
     suspects = (_with_repeated_keys(pa.concat_tables(runs), keys) for runs in shuffle.unpack(pieces).values())
     for rows in filter(len, suspects):
         with task_errors(), credentials.connect() as link:
-            try:
-                _refuse_unordered(link.for_project(name).group(name), shuffle.without_ranks(rows), options)
-            except InvalidInput as refusal:
+            if refusal := _refusal(link.for_project(name).group(name), shuffle.without_ranks(rows), options):
                 # Spark would retry a task that fails.
                 yield shuffle.Packer(0).result(pickle.dumps(refusal))
                 return
@@ -58,9 +59,13 @@ def _with_repeated_keys(rows: pa.Table, keys: list[int]) -> pa.Table:
     return rows.take(pc.list_flatten(numbers.filter(pc.greater(pc.list_value_length(numbers), 1))))
 
 
-def _refuse_unordered(group: _native.Group, rows: pa.Table, options: WriteOptions) -> None:
+def _refusal(group: _native.Group, rows: pa.Table, options: WriteOptions) -> InvalidInput | None:
     arguments = arguments_of(options) | {"dry_run": False, "on_bad": "skip"}
-    report_of(_native.convert_frame(group, to_batch(group, rows, options), arguments, _ignore, _ignore), {})
+    try:
+        report_of(_native.convert_frame(group, to_batch(group, rows, options), arguments, _ignore, _ignore), {})
+    except InvalidInput as refusal:
+        return refusal
+    return None
 
 
 def _ignore(*_: object) -> None:

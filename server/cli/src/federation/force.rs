@@ -88,7 +88,7 @@ impl ForceOptions {
         if location.definition.cluster != to || location.promotion.is_some() || highest > term {
             let old = status.clusters.iter().find(|cluster| cluster.name == location.definition.cluster);
             if let Some(old) = old.filter(|old| old.name != to) {
-                takeovers = plan_takeovers(&target, project, old.id).await?;
+                takeovers = plan_takeovers(&target, (project, &copy), old.id).await?;
             }
             ensure!(
                 !self.continue_history || supports_takeovers(&target).await,
@@ -177,7 +177,7 @@ async fn supports_takeovers(target: &Client<QuicTransport>) -> bool {
 /// The project's histories. Empty if the target is too old to record takeovers.
 async fn plan_takeovers(
     target: &Client<QuicTransport>,
-    project: &str,
+    (project, copy): (&str, &ProjectCopy),
     old: ClusterId,
 ) -> anyhow::Result<Vec<PlannedTakeover>> {
     if !supports_takeovers(target).await {
@@ -189,11 +189,11 @@ async fn plan_takeovers(
         let Definition::History(history) = definition else { return None };
         let id = DefinitionId::Of(Subject::Group(history.group.clone()));
         let has_aggregates = definitions().any(|of| of.has_aggregates() && of.id() == id);
-        Some(PlannedTakeover {
-            takeover: HistoryTakeover::new(history.group.clone(), old, catalog.now_us),
-            has_aggregates,
-            needs_decision: true,
-        })
+        let mut takeover = HistoryTakeover::new(history.group.clone(), old, catalog.now_us);
+        if let Some(rows) = copy.groups.iter().find(|of| of.name == history.group && !of.features.is_empty()) {
+            takeover.as_of_us = rows.complete_us.unwrap_or(0);
+        }
+        Some(PlannedTakeover { takeover, has_aggregates, needs_decision: true })
     });
     Ok(planned.collect())
 }
@@ -205,14 +205,20 @@ async fn promote_with_takeovers(
     takeovers: &[PlannedTakeover],
     decision: TakeoverDecision,
 ) -> anyhow::Result<()> {
+    if decision == TakeoverDecision::Declined {
+        target.failover(command).await?;
+        return Ok(decide_takeovers(target, takeovers, decision).await?);
+    }
     decide_takeovers(target, takeovers, decision).await?;
     let promoted = target.failover(command).await;
     // After any other error, the promotion may have happened.
     if let Err(AdminError::Rejected { .. }) = promoted {
-        _ = decide_takeovers(target, takeovers, TakeoverDecision::Declined).await;
-        // A cluster before version 25 has only this step.
-        for planned in takeovers {
-            _ = target.restore_step(RestoreStep::EndTakeover((planned.takeover.group.clone(), None))).await;
+        if decision == TakeoverDecision::Undecided {
+            _ = decide_takeovers(target, takeovers, TakeoverDecision::Declined).await;
+        } else {
+            for planned in takeovers {
+                _ = target.restore_step(RestoreStep::EndTakeover((planned.takeover.group.clone(), None))).await;
+            }
         }
     }
     Ok(promoted?)

@@ -8,12 +8,13 @@ use clap::Args;
 use serde_json::json;
 use stoa_backup::{
     Action, Error, GroupOutcome, InPlace, OnExisting, PlannedTakeover, Replay, RestoreOptions, RestoreReport,
-    Selection, SourceOutcome, TakeoverDecision, restore,
+    Selection, SourceOutcome, TakeoverDecision, has_version, restore,
 };
 use stoa_definitions::ConsequenceJson;
 use stoa_erasure::count;
 use stoa_protocol::about::FullName;
 use stoa_protocol::text::timestamp;
+use stoa_protocol::versions::UNDECIDED_TAKEOVERS_VERSION;
 use stoa_runtime::cli::Connect;
 
 use self::confirm::Answers;
@@ -36,6 +37,9 @@ Every file is verified before anything is written. If a restore is interrupted, 
 const UNDECIDED: &str = "History may have newer values than the backup, so `stoa health` fails until you decide. For a \
     staging copy, run `stoa history takeover --decline`. If this cluster replaces the original, run \
     `stoa history takeover --confirm`. The archiver would then:";
+
+const NOT_CONFIRMED: &str = "History is not taken over, which is right for a staging copy. If this cluster replaces the \
+    original, repeat the restore with --merge --continue-history. The archiver would then:";
 
 const NOT_MERGED: &str = "skipped for keys that have other aggregates, which cannot be merged (those may lack \
     events of the backup; --overwrite would instead lose the events that the backup lacks)";
@@ -250,8 +254,11 @@ impl RestoreCommand {
             let title = match report.decision {
                 _ if self.dry_run => Some("If you confirm it, or pass --continue-history, the archiver will:"),
                 TakeoverDecision::Confirmed => Some("The archiver will:"),
-                TakeoverDecision::Declined => None,
-                TakeoverDecision::Undecided => report.takeovers.iter().any(|of| of.needs_decision).then_some(UNDECIDED),
+                _ if !report.takeovers.iter().any(|of| of.needs_decision) => None,
+                TakeoverDecision::Undecided if has_version(&client, UNDECIDED_TAKEOVERS_VERSION).await => {
+                    Some(UNDECIDED)
+                }
+                TakeoverDecision::Undecided | TakeoverDecision::Declined => Some(NOT_CONFIRMED),
             };
             title.map_or(Ok(()), |title| print_text(&format!("{title}\n{steps}")))?;
         }

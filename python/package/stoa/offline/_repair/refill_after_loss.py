@@ -44,6 +44,8 @@ def _possibly_lost(state: State) -> list[Span]:
 def _has_lost_replacement(state: State, takeover: Takeover) -> bool:
     """A refill only adds newer events, so the keys and values that such a switch has removed are served again."""
     *earlier, loss = state.switches
+    if takeover.is_promotion(state):
+        return any(switch.cause in _REPLACING_CAUSES and switch.at_us > takeover.as_of_us for switch in earlier)
     before = replace(state, switches=tuple(earlier), cluster=loss.from_cluster, group={"id": loss.from_generation})
     candidates = [loss.parent, segment_of(before, state.cluster, state.group["id"])]
     if takeover.generation is not None:

@@ -69,6 +69,10 @@ class Takeover:
         losses = [gap for gap in state.gaps if gap.cause == last.cause]
         return self.covers(losses[-1], state) if losses else any(self.covers(gap, state) for gap in state.gaps)
 
+    def is_promotion(self, state: State) -> bool:
+        """For a table that has been taken over. `as_of_us` is then the time up to which the mirror was complete."""
+        return self.generation is None and self.cluster != state.cluster
+
     def promoted_us(self, cluster: str) -> int:
         """The time of the forced promotion into a cluster, or 0 if it is from a restore."""
         return self.confirmed_us if self.generation is None and self.cluster != cluster else 0
@@ -79,7 +83,7 @@ class Takeover:
             return False
         # A table that was started without a confirmation, and has been appended since, began with the restored rows.
         if gap.cause in get_args(LossyCause) or (gap.cause == "late_start" and state.merged):
-            return gap.until_us >= self.as_of_us
+            return gap.until_us >= (self.started_us if self.is_promotion(state) else self.as_of_us)
         # An earlier attempt at the recovery may have merged rows too.
         losses = (one.until_us for one in state.gaps if one.cause in get_args(LossyCause) and self.covers(one, state))
         return gap.cause in ("overflow", "unrecorded") and gap.until_us >= min([self.started_us, *losses])

@@ -3,9 +3,10 @@
 use anyhow::ensure;
 use clap::{ArgGroup, Args};
 use serde_json::json;
-use stoa_backup::{PlannedTakeover, TakeoverDecision, decide_takeovers};
+use stoa_backup::{PlannedTakeover, TakeoverDecision, decide_takeovers, has_version};
 use stoa_protocol::about::FullName;
 use stoa_protocol::restore_step::RestoreStep;
+use stoa_protocol::versions::UNDECIDED_TAKEOVERS_VERSION;
 use stoa_runtime::operator::REQUEST_LIMIT;
 
 use crate::common::locate::route;
@@ -37,7 +38,11 @@ impl TakeoverCommand {
             client = route(&client, &name.project).await?;
             client.group(&name.to_string()).await?;
             if self.decline {
-                client.restore_step(RestoreStep::DeclineTakeovers([name.clone()].into_iter().collect())).await?;
+                let step = match has_version(&client, UNDECIDED_TAKEOVERS_VERSION).await {
+                    true => RestoreStep::DeclineTakeovers([name.clone()].into_iter().collect()),
+                    false => RestoreStep::EndTakeover((name.clone(), None)),
+                };
+                client.restore_step(step).await?;
                 return self.print(&[name], &format!("Declined the takeover of {name}."));
             }
         }

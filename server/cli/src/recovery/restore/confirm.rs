@@ -8,7 +8,7 @@ use stoa_protocol::consequence::{Accepted, Consequence, ConsequenceKind};
 use crate::common::accept;
 use crate::common::format::time;
 use crate::common::takeover;
-use crate::common::terminal::{agrees, note, print_text};
+use crate::common::terminal::{agrees, note, print_text, read_answer};
 
 /// Where the answers come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,16 +43,17 @@ pub(super) fn deletion(plan: &RestoreReport, accepted: Accepted, answers: Answer
     checked.map_err(|error| Error::Refused(format!("{error:#}; {instead}")))
 }
 
-/// Asks in a terminal whether the archiver takes over the history tables.
+/// Asks in a terminal whether the archiver takes over the history tables. Neither answer is safe as a default.
 pub(super) fn takeover(plan: &RestoreReport, manifest: &Manifest, answers: Answers) -> Result<TakeoverDecision, Error> {
     let ask = |steps| {
         print_text(&format!("The archiver can:\n{steps}"))?;
-        agrees("Answer no for a copy of a cluster that is still in use. Take over the history?")
+        read_answer("Answer no for a copy of a cluster that is still in use. Take over the history? [y/n]")
     };
     match (answers, describe_takeover(plan, manifest)) {
-        (Answers::Terminal, Some(steps)) => match ask(steps) {
-            Ok(true) => Ok(TakeoverDecision::Confirmed),
-            Ok(false) => Ok(TakeoverDecision::Declined),
+        (Answers::Terminal, Some(steps)) => match ask(steps).map(|answer| answer.to_lowercase()).as_deref() {
+            Ok("y" | "yes") => Ok(TakeoverDecision::Confirmed),
+            Ok("n" | "no") => Ok(TakeoverDecision::Declined),
+            Ok(_) => Ok(TakeoverDecision::Undecided),
             Err(error) => Err(Error::Refused(format!("nothing was restored: {error:#}"))),
         },
         _ => Ok(TakeoverDecision::Undecided),
