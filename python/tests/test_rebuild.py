@@ -60,6 +60,8 @@ def test_apply_rebuilds_once_that_and_the_change_to_a_model_are_accepted(client,
     added = stoa.FeatureView("summed", features=[stoa.ViewFeature(group.name, "spend")], **names)
     Path("new.yaml").write_text("\n---\n".join(map(stoa.definitions.to_yaml, [changed, added])))
 
+    Path("typo.yaml").write_text(Path("new.yaml").read_text().replace("feature: spend", "feature: spent"))
+    assert "spent" in command(client, "apply", "typo.yaml", "--accept", "rebuild,change-model-inputs", status=1)
     plan = command(client, "plan", "new.yaml")
     assert "+ view p/summed@1" in plan and "! changes events, an input of model ranker@7 (view p/ranked@1)" in plan
     assert "ranker@7" in command(client, "rebuild", group.name, "-f", "new.yaml", status=1)

@@ -234,15 +234,22 @@ impl Changes {
         let is_it = |project: &str, name: &str, version| {
             (project, name, version) == (&*group.project, &*group.name, group.version)
         };
+        let new = self.changed_groups().map(|(_, new)| new).filter(|new| is_it(&new.project, &new.name, new.version));
+        let names = new.flat_map(|new| &new.features).flat_map(|feature| feature.aliases.iter().chain([&feature.name]));
+        let names = BTreeSet::from_iter(names.cloned());
+        // One that names an unknown feature stays in the request, so that it is rejected before the rebuild.
+        let are_known = |read: Vec<&String>| !read.is_empty() && read.into_iter().all(|name| names.contains(name));
         for pair in self.pairs.values_mut() {
             pair.awaits_rebuild |= match &pair.after.definition {
                 Some(Definition::Group(of)) => is_it(&of.project, &of.name, of.version),
-                Some(Definition::Grant(of)) => is_it(&of.project, &of.group, of.version),
+                Some(Definition::Grant(of)) => {
+                    is_it(&of.project, &of.group, of.version) && are_known(Vec::from_iter(&of.features))
+                }
                 Some(Definition::Source(of)) => of.group == group,
-                other => other
-                    .as_ref()
-                    .and_then(Definition::view)
-                    .is_some_and(|view| view.features.iter().any(|of| is_it(&of.project, &of.group, of.version))),
+                other => other.as_ref().and_then(Definition::view).is_some_and(|view| {
+                    let read = view.features.iter().filter(|of| is_it(&of.project, &of.group, of.version));
+                    are_known(read.map(|of| &of.feature).collect())
+                }),
             };
         }
         self.set_consequences(consequences.iter());
