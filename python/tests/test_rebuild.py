@@ -60,7 +60,8 @@ def test_apply_rebuilds_once_that_and_the_change_to_a_model_are_accepted(client,
     added = stoa.FeatureView("summed", features=[stoa.ViewFeature(group.name, "spend")], **names)
     Path("new.yaml").write_text("\n---\n".join(map(stoa.definitions.to_yaml, [changed, added])))
 
-    Path("typo.yaml").write_text(Path("new.yaml").read_text().replace("feature: spend", "feature: spent"))
+    typo = replace(added, features=[stoa.ViewFeature(group.name, "spent")])
+    Path("typo.yaml").write_text("\n---\n".join(map(stoa.definitions.to_yaml, [changed, typo])))
     assert "spent" in command(client, "apply", "typo.yaml", "--accept", "rebuild,change-model-inputs", status=1)
     plan = command(client, "plan", "new.yaml")
     assert "+ view p/summed@1" in plan and "! changes events, an input of model ranker@7 (view p/ranked@1)" in plan
