@@ -45,14 +45,15 @@ def outside(refusal, rows):
     return [row for row in rows if not first <= row["at"].replace(tzinfo=None).isoformat() <= last]
 
 
+@pytest.mark.full
 def test_a_file_that_overlaps_counted_events_is_refused(client, define, here):
     group, view = define(FIELDS, aggregates=[COUNT], event_time="at")
     group.write(export("monday.parquet", events(5, 4)))
     refused(group.write, export("grown.parquet", events(5, 4, 3)))
     refused(group.write, export("interleaved.parquet", events(4.5, 3)), dry_run=True)
     refused(group.write, "interleaved.parquet", name="other")
-    copies = [export(name, events(3)) for name in ("tuesday.parquet", "tuesday (1).parquet")]
-    assert "--accept count-twice" in run(client, "load", group.name, *copies).stderr
+    files = export("tuesday.parquet", events(3)), export("two days.parquet", events(3, 2))
+    assert "--accept count-twice" in run(client, "load", group.name, *files).stderr
     assert read(view) == 2
 
     # Later events, earlier ones and those of other keys
@@ -60,6 +61,9 @@ def test_a_file_that_overlaps_counted_events_is_refused(client, define, here):
         group.write(export("new.parquet", rows))
     assert group.write("monday.parquet").loaded_before
     refused(group.write, export("monday (1).parquet", events(5, 4)))
+    # A new schema version changes the sessions.
+    client.apply(definition_of(group, ttl="30d"))
+    command(client, "load", group.name, "monday.parquet", "new.parquet", export("more.parquet", events(1, key=3)))
     assert read(view) == 5
     command(client, "load", group.name, export("late.parquet", events(2.5, 1)), "--accept", "count-twice")
     assert read(view) == 7
@@ -67,11 +71,15 @@ def test_a_file_that_overlaps_counted_events_is_refused(client, define, here):
     assert read(view) == 3
 
 
-def test_a_renamed_file_without_event_times_is_refused(define, here):
+@pytest.mark.full
+def test_a_renamed_file_without_event_times_is_refused(client, define, here):
     group, view = define(FIELDS, aggregates=[COUNT])
     rows = [{"id": 1, "amount": 1.0, "item": "a"}]
     group.write(export("orders.parquet", rows))
     refused(group.write, export("orders (1).parquet", rows))
+    other = [export(name, [rows[0] | {"item": "b"}]) for name in ("other.parquet", "other (1).parquet")]
+    for files in (other, [other[0], "orders (1).parquet"]):
+        assert "would count twice" in run(client, "load", group.name, *files).stderr
     group.write("orders (1).parquet", name="a second order")
     group.write(rows)
     assert read(view) == 3

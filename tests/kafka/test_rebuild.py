@@ -122,6 +122,9 @@ def test_data_health_fails_from_the_correction_of_a_source_until_the_rebuild(pip
     assert not needs_rebuild()
     define("shoes")
     pipeline.wait("the problem", lambda: needs_rebuild() or None)
+    pipeline.store.stoa("backup", pipeline.dir / "backup", "--project", pipeline.project)
+    pipeline.store.stoa("restore", pipeline.dir / "backup", "--overwrite", "--yes")
+    pipeline.wait("the problem after a restore", lambda: needs_rebuild() or None)
     pipeline.store.stoa(*arguments(pipeline, "--kafka-only"))
     assert values(pipeline, "spend") == {1: 20}
     pipeline.wait("the end of the problem", lambda: not needs_rebuild() or None)

@@ -22,8 +22,8 @@ pub(super) const IS_PREPARING: Tag<bool> = Tag::new(6);
 pub(super) const IS_SMALL: Tag<bool> = Tag::new(7);
 /// The run's part in the agreement on the session of its latest input.
 pub(super) const SESSION_CLAIM: Tag<Claim> = Tag::new(8);
-/// For a load into aggregates without event IDs: a hash of its inputs and of how they were read, but not of their names.
-pub(super) const EVENTS_DIGEST: Tag<u64> = Tag::new(9);
+/// For a load into aggregates without event IDs: hashes of its last inputs and of how they were read, without names.
+pub(super) const EVENT_DIGESTS: Tag<EventDigests> = Tag::new(9);
 /// For a load that skips invalid rows: the fingerprint of the checks that reject rows.
 pub(super) const ROW_FILTER: Tag<u64> = Tag::new(89);
 
@@ -32,6 +32,11 @@ pub(super) struct LogEnds {
     pub indexes: Vec<(PartitionId, LogIndex)>,
 }
 stoa_protocol::wire_struct!(LogEnds { indexes: list });
+
+pub(super) struct EventDigests {
+    pub all: Vec<u32>,
+}
+stoa_protocol::wire_struct!(EventDigests { all: list });
 
 /// A field of a record. Records of earlier releases have none.
 pub fn get<V: Wire>(load: &Load, tag: Tag<V>) -> Option<V> {

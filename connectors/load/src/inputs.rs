@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use stoa_env::{Clock, RealClock, Transport};
 use stoa_protocol::checks::CheckResults;
-use stoa_protocol::consequence::Accepted;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::data_age::DataAge;
 use super::repeat::Repeat;
 use super::{
     BadRow, InputStats, Job, JobOptions, JobReport, LoadFailure, LoadReport, OnBad, OpenLoad, Progress, Replaced,
-    Silent, Tolerance, details, load_checker, overlap,
+    Silent, Tolerance, copies, details, load_checker,
 };
 
 /// The result of [`run_job`].
@@ -54,8 +53,8 @@ pub async fn run_job<T: Transport>(
         Ok(job) => job,
         Err(failure) => return JobOutcome { written, result: Err((None, failure)) },
     };
-    if let Some(digest) = events_digest(&inputs) {
-        job.record.update(|load| details::set(load, details::EVENTS_DIGEST, &digest));
+    if let Some(digests) = copies::digests(&inputs) {
+        job.record.update(|load| details::set(load, details::EVENT_DIGESTS, &digests));
     }
     let mut has_begun = false;
     let state = (&mut written, &mut at, &mut has_begun);
@@ -101,35 +100,12 @@ pub async fn preview_replacement<T: Transport>(
 /// If the job would be refused for that.
 pub async fn preview_overlap<T: Transport>(inputs: &[OpenLoad<T>], options: &JobOptions) -> Result<(), LoadFailure> {
     if inputs.first().is_some_and(|input| options.checks_overlap(input.group())) {
-        check_renamed(inputs, options.tolerance.accepted).await?;
+        copies::check(inputs, options.tolerance.accepted).await?;
         for input in inputs {
             input.check_overlap(options.tolerance.accepted, Arc::new(Silent)).await?;
         }
     }
     Ok(())
-}
-
-/// [`details::EVENTS_DIGEST`], if the feature group needs it.
-fn events_digest<T: Transport>(inputs: &[OpenLoad<T>]) -> Option<u64> {
-    let group = inputs[0].group();
-    (group.has_aggregates() && !group.has_event_id())
-        .then(|| xxh3_64(&Vec::from_iter(inputs.iter().flat_map(OpenLoad::events_digest))))
-}
-
-/// Refuses a copy of an earlier input. A name that the user gave says that the events are new.
-async fn check_renamed<T: Transport>(inputs: &[OpenLoad<T>], accepted: Accepted) -> Result<(), LoadFailure> {
-    let Some(digest) = events_digest(inputs).filter(|_| inputs[0].request.name.is_none()) else { return Ok(()) };
-    for (at, input) in inputs.iter().enumerate().filter(|(_, input)| !input.session().is_known) {
-        if let Some(other) = inputs[..at].iter().find(|other| input.is_renamed_copy_of(other)) {
-            let (file, other) = (input.request.file.display(), other.request.file.display());
-            let message = format!("{file} is a copy of {other}, so its events would count twice. Leave it out");
-            return overlap::refuse(input.group(), accepted, message);
-        }
-    }
-    if inputs.iter().all(|input| input.session().is_known) {
-        return Ok(());
-    }
-    overlap::check_records(&inputs[0].group, digest, accepted).await
 }
 
 async fn write_all<T: Transport>(
@@ -144,7 +120,7 @@ async fn write_all<T: Transport>(
     let may_overlap = job.needs_rows() && options.checks_overlap(job.group.definition());
     let mut checks_overlap = may_overlap && !Box::pin(job.has_written_events()).await?;
     if checks_overlap
-        && let Err(failure) = Box::pin(check_renamed(inputs, options.tolerance.accepted)).await
+        && let Err(failure) = Box::pin(copies::check(inputs, options.tolerance.accepted)).await
         && !Box::pin(job.has_written_events()).await?
     {
         return Err(failure);

@@ -22,6 +22,7 @@ mod compat;
 mod concurrent_loads;
 mod consequences;
 mod conversion;
+mod copies;
 mod data_age;
 pub mod details;
 mod estimate;

@@ -12,13 +12,14 @@ use stoa_protocol::limits::EVENT_FUTURE_US_MAX;
 use stoa_protocol::map::PartitionSet;
 use stoa_protocol::table_state::TableState;
 use stoa_protocol::{FeatureGroup, Wire};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::frames::is_small;
 use super::identity::format_options;
 use super::overlap::{OverlapCheck, Shape};
 use super::reading::{read_on_a_thread, run_blocking};
 use super::removals::MissingFeatures;
-use super::repeat::Repeat;
+use super::repeat::{Repeat, has_kept_session};
 use super::replacement::served_from_us;
 use super::run::{check_chunks, partitions_of, read_batches, transfer, with_digest};
 use super::sync::{TableSync, with_table_results};
@@ -214,17 +215,19 @@ impl<T: Transport> OpenLoad<T> {
     }
 
     /// What decides its events, whatever its name is.
-    pub(super) fn events_digest(&self) -> Vec<u8> {
+    pub(super) fn events_digest(&self) -> u32 {
         let mut bytes = (self.digest, self.request.at_us).to_bytes();
         format_options(&self.request.map, &self.request.text).iter().for_each(|option| option.put(&mut bytes));
-        bytes
+        xxh3_64(&bytes) as u32
     }
 
-    /// Whether it has the same events as another input, but would be written in another session.
-    pub(super) fn is_renamed_copy_of(&self, other: &Self) -> bool {
-        let has_rows =
-            || self.source.column_chunks().is_ok_and(|mut chunks| chunks.any(|of| of.is_ok_and(|of| !of.is_empty())));
-        self.digest == other.digest && self.name != other.name && has_rows()
+    /// Whether a load into aggregates would continue the session of an earlier run, which may be from another schema.
+    pub(super) async fn is_repeat(&self) -> Result<bool, LoadFailure> {
+        if self.session.is_known || (self.group().schema_version == 1 && self.request.at_us.is_none()) {
+            return Ok(self.session.is_known);
+        }
+        let identity = self.request.identity(&self.name, self.digest, self.group(), &self.set);
+        Box::pin(has_kept_session(&self.group, &identity)).await
     }
 
     /// See [`OverlapCheck::run`]. A resumed load is not checked, because it would find its own events.
@@ -233,7 +236,7 @@ impl<T: Transport> OpenLoad<T> {
         accepted: Accepted,
         progress: Arc<dyn Progress>,
     ) -> Result<Option<String>, LoadFailure> {
-        if self.session.is_known {
+        if self.is_repeat().await? {
             return Ok(None);
         }
         let Self { group, request, source, shape, .. } = self;

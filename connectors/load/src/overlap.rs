@@ -4,7 +4,7 @@
 //!
 //! Without, a row shows only its key's newest event. The input overlaps if that event is within its period, and the key
 //! has one in the input that is no later. Streams deliver late events like that too, so a [`Shape::Batch`] overlaps only
-//! if it has that very event. If all keys have later events, only the load records can show a repeat.
+//! if it has that very event. If all keys have later events, only `copies.rs` can find a repeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +14,6 @@ use stoa_client::{Group, ScanError, WriteError};
 use stoa_env::Transport;
 use stoa_protocol::consequence::{Accepted, ConsequenceKind};
 use stoa_protocol::key_status::KeyStatus;
-use stoa_protocol::loads::LoadOutcome;
 use stoa_protocol::scan::SCAN_KEYS_MAX;
 use stoa_protocol::stored_rows::Cell;
 use stoa_protocol::text::timestamp;
@@ -24,10 +23,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::consequences::consequence;
 use super::job::RECORD_LIMIT;
 use super::reading::{Item, read_on_a_thread, run_blocking};
-use super::repeat::{generations_of, replaced_since};
 use super::run::{check_chunks, partitions_of, read_batches};
 use super::session_writer::BATCH_DEADLINE;
-use super::{Batcher, ColumnChunk, JobOptions, LoadFailure, LoadRequest, Progress, ReadyBatch, SourceFile, details};
+use super::{Batcher, ColumnChunk, JobOptions, LoadFailure, LoadRequest, Progress, ReadyBatch, SourceFile};
 
 /// Enough keys to include some that have been idle since the input's period.
 const KEYS_MAX: usize = 10_000;
@@ -206,30 +204,6 @@ impl Sample {
     }
 }
 
-/// Refuses inputs that a recorded load has written under another name. `digest` is their [`details::EVENTS_DIGEST`].
-pub(super) async fn check_records<T: Transport>(
-    group: &Group<T>,
-    digest: u64,
-    accepted: Accepted,
-) -> Result<(), LoadFailure> {
-    let (client, definition) = (group.client(), group.definition());
-    let loads = stoa_env::timeout(RECORD_LIMIT, client.loads(&definition.full_name())).await;
-    let same = loads.ok().and_then(Result::ok).unwrap_or_default().loads.into_iter().find(|load| {
-        let has_counted = load.outcome == LoadOutcome::Finished && load.counts.read > load.counts.bad;
-        has_counted && details::get(load, details::EVENTS_DIGEST) == Some(digest)
-    });
-    let Some(same) = same else { return Ok(()) };
-    if replaced_since(generations_of(client, definition).await?.as_ref(), same.updated_us) {
-        return Ok(());
-    }
-    let message = format!(
-        "the same events were loaded from {} at {}, and would count twice",
-        same.input,
-        timestamp(same.started_us)
-    );
-    refuse(definition, accepted, message)
-}
-
 async fn check_ids<T: Transport>(check: &OverlapCheck<'_, T>) -> Result<(), LoadFailure> {
     let (group, source, progress) = (check.group, check.source.clone(), check.progress.clone());
     let partitions = partitions_of(group)?;
@@ -269,6 +243,6 @@ pub(super) fn refuse(group: &FeatureGroup, accepted: Accepted, message: String) 
     Ok(accepted.check([&consequence(ConsequenceKind::CountTwice, group, None, message)])?)
 }
 
-fn hash_of<'a>(values: impl Iterator<Item = Option<&'a [u8]>>) -> u64 {
+pub(super) fn hash_of<'a>(values: impl Iterator<Item = Option<&'a [u8]>>) -> u64 {
     values.fold(0, |hash, value| xxh3_64_with_seed(value.unwrap_or_default(), hash ^ u64::from(value.is_some())))
 }

@@ -133,6 +133,16 @@ impl Repeat<'_> {
     }
 }
 
+/// Whether a load that applies once has a session that was not undone.
+pub(super) async fn has_kept_session<T: Transport>(
+    group: &Group<T>,
+    identity: &LoadIdentity<'_>,
+) -> Result<bool, LoadFailure> {
+    let generations = generations_of(group.client(), identity.group).await?;
+    let schemas = earlier_schemas(identity, generations.as_ref());
+    Ok(find_kept(group.client(), identity, schemas, generations.as_ref()).await?.1)
+}
+
 /// The start of a recorded run that finished and was not undone, and whether a replacement followed it.
 ///
 /// Records outlast sessions, which the loads of all feature groups evict. Without one, the sessions decide.

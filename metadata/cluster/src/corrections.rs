@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use stoa_catalog::Catalog;
 use stoa_protocol::FeatureGroupId;
+use stoa_protocol::generation::Cause;
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::versions::EXACT_VERSION;
 
@@ -30,6 +31,8 @@ impl ClusterMetadata {
             return;
         }
         let mut all = self.corrections();
+        let inherited = Vec::from_iter(all.iter().filter_map(|(id, us)| Some((self.heir(before, *id)?, *us))));
+        all.extend(inherited);
         for source in self.catalog.corrected_sources(before) {
             let partitions = self.progress.status(source, 0).partitions;
             let read = partitions.iter().filter(|partition| partition.progress.checkpoint.next_offset > 0);
@@ -38,5 +41,19 @@ impl ClusterMetadata {
         }
         let all = Vec::from_iter(all.into_iter().filter(|(id, _)| !self.is_deleted(*id)));
         self.fields.set(CORRECTIONS, (!all.is_empty()).then_some(&Corrections { all }));
+    }
+
+    /// The generation that has just taken the place of `id`, unless its events were loaded or decoded again.
+    fn heir(&self, before: &Catalog, id: FeatureGroupId) -> Option<FeatureGroupId> {
+        let old = &before.group(id)?.group;
+        let current = self.catalog.group_named(&old.project, &old.name, old.version)?.group.id;
+        let generations = self.catalog.generations(current)?;
+        let switch = generations.switches.last().filter(|switch| switch.from == id && switch.to == current)?;
+        let is_corrected = match switch.fill.cause {
+            Cause::Replace => true,
+            Cause::Rebuild => !before.is_offline(old),
+            _ => false,
+        };
+        (!is_corrected).then_some(current)
     }
 }

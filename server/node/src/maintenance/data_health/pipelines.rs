@@ -50,7 +50,7 @@ impl DataHealthMonitor {
                 findings.problems.extend(undecided.contains(&group.id).then(|| undecided_takeover_problem(group)));
                 findings.problems.extend(unfinished.contains(&group.id).then(|| unfinished_takeover_problem(group)));
                 let corrected_us = corrections.get(&group.id);
-                findings.problems.extend(corrected_us.and_then(|us| correction_problem(group, now_us - us)));
+                findings.problems.extend(corrected_us.and_then(|us| correction_problem(state, group, now_us - us)));
                 let history = catalog.history(group.id).filter(|_| !state.is_restoring(group.id));
                 findings.problems.extend(history.and_then(|of| history_problem(&state.records.status(of, now_us))));
             }
@@ -166,10 +166,13 @@ fn skipped_rebuild_problem(group: &FeatureGroup, age_us: i64) -> Option<Problem>
 }
 
 /// The problem ends when the earlier records have left every window.
-fn correction_problem(group: &FeatureGroup, age_us: i64) -> Option<Problem> {
+fn correction_problem(state: &ClusterMetadata, group: &FeatureGroup, age_us: i64) -> Option<Problem> {
     is_in_a_window(group, age_us).then(|| {
         let cause = "A source was corrected, and its aggregates still have the earlier records as they were read then.";
-        let remedy = format!("Run `stoa rebuild {}`.", group.full_name());
+        let remedy = match state.catalog.is_offline(group) {
+            true => "Define a new version, with a source that reads the records again.".into(),
+            false => format!("Run `stoa rebuild {}`.", group.full_name()),
+        };
         let mut problem = Problem::new(kind::FAILING, "correction", Some(subject_of(group)), cause.into());
         problem.is_warning = true;
         problem.with_remedy(&remedy)
