@@ -113,6 +113,7 @@ def test_an_archiver_erases_many_requests_in_one_rewrite_and_old_tables_too(here
     define(cluster, "off", user, history=False)
     for name in ("dropped", "other"):
         cluster.drop("group", groups[name].name, accept=KINDS)
+    cluster.discard_drop(groups["other"].name)
 
     ids = [http(cluster, entity="user", keys={"email": key})[1]["id"] for key in (KEY, "second")]
     eventually(lambda: not any(waits(cluster, id, "online") for id in ids))

@@ -1,13 +1,16 @@
 """A drop can be undone for a day. Each test follows the commands that the product prints."""
 
+import itertools
 import json
+import os
 import re
 
 import pytest
 
 import stoa
-from documents import CUSTOMER, SUMS, N, ago, grant, group, project, table, view
+from documents import CUSTOMER, SUMS, WIDE, N, ago, grant, group, project, table, view
 from recovery_cluster import Cluster
+from testbed import Testbed
 from waiting import until
 
 SCORES, ORDERS = "shop/scores", "shop/orders"
@@ -154,3 +157,33 @@ def test_a_federation_undoes_a_drop_where_the_rows_are(federation: tuple[Cluster
     for cluster in federation:
         cluster.reads(SCORES, ROWS)
     until(lambda: home.run("federation", "status"), lambda result: result.code == 0)
+
+
+@pytest.mark.full
+def test_an_erasure_that_a_member_has_missed_reaches_its_kept_drop(federation: tuple[Cluster, Cluster]) -> None:
+    home, member = federation
+    home.apply(project("shop", cluster=member.name), CUSTOMER, *table(SCORES))
+    member.write(SCORES, ROWS)
+    commands = drop(home, SCORES)
+    member.kill()
+    assert home.forget(1).code == 3
+    member.up()
+    until(lambda: member.run("forget", "status", "--json").output, lambda status: '"part":"nodes"' in status, 90)
+    until(lambda: member.run("forget", "status", "--json").output, lambda status: '"part":"online"' not in status)
+    follow(home, commands)
+    member.reads(SCORES, {1: "not_found", 2: 20}, seconds=10)
+
+
+@pytest.mark.full
+def test_a_full_node_discards_only_the_drop_whose_memory_it_needs(testbed: Testbed) -> None:
+    cluster, keys = testbed.cluster(memory={"max_mib": 128}), itertools.count()
+    cluster.apply(project("shop"), CUSTOMER, *table(SCORES), *table(ORDERS, features=WIDE))
+    cluster.write(SCORES, ROWS)
+    while cluster.try_write(ORDERS, {next(keys): {"text": os.urandom(2000).hex()} for _ in range(100)}).status == 200:
+        pass
+    drop(cluster, ORDERS)
+    commands = drop(cluster, SCORES)
+    until(lambda: kept(cluster), lambda names: f"group {ORDERS}@1" not in names)
+    until(lambda: cluster.run("status", "--memory").output, lambda status: ORDERS not in status)
+    follow(cluster, commands)
+    cluster.reads(SCORES, ROWS)

@@ -105,18 +105,20 @@ impl<T: Transport> Erasure<T> {
         if plan.entities.iter().all(|entity| request.includes(entity)) {
             return Ok(());
         }
+        let mut undecided = Vec::from_iter(plan.entities.iter().filter(|entity| !request.includes(entity)));
+        // One with further key columns contains the erased key. The plan lists no such entity of a dropped feature group.
         for name in &plan.groups {
             let group = client.group(name).await?;
             let held = plan.scope.held_keys(&group.definition().erasable_columns());
-            if let Some(key) = held.iter().find(|key| key.is_whole && !request.includes(&key.entity)) {
-                return Err(ErasureError::Invalid(format!(
-                    "entity {0} has the same key columns as {1}; pass --include {0} if it identifies the same people, \
-                     or --exclude {0} if not",
-                    key.entity, request.entity
-                )));
-            }
+            undecided.retain(|entity| !held.iter().any(|key| key.entity == **entity && !key.is_whole));
         }
-        Ok(())
+        undecided.first().map_or(Ok(()), |entity| {
+            Err(ErasureError::Invalid(format!(
+                "entity {entity} has the same key columns as {}; pass --include {entity} if it identifies the same \
+                 people, or --exclude {entity} if not",
+                request.entity
+            )))
+        })
     }
 
     /// Erases the keys from the online store of every cluster. Then calls `erase_history`, if there are history tables

@@ -7,7 +7,7 @@ use stoa_catalog::Dropped;
 use stoa_protocol::federation::FederationCommand;
 use stoa_protocol::kept_drop::{DropId, KEPT_DROPS_MAX, KeptDrop, KeptDropCommand, UndoDrop};
 use stoa_protocol::versions::EXACT_VERSION;
-use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroupId};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup, FeatureGroupId};
 
 use crate::{ClusterMetadata, MetadataCommand, reject};
 
@@ -59,7 +59,12 @@ impl ClusterMetadata {
         if !can_drop || self.cluster_version < EXACT_VERSION {
             return;
         }
-        let all = self.catalog.keep_drops((&before.catalog, self.map.version), |of| before.erasures.revisions_for(of));
+        // Keys that were merged from another list have their final cutoffs.
+        let deleting = before.erasure_log.pending().filter(|of| !of.progress.rows_deleted);
+        let unapplied = deleting.filter(|of| of.progress.lease_us > 0 || of.progress.is_adopted);
+        let unapplied_us = Vec::from_iter(unapplied.map(|record| record.request.erased_us));
+        let revisions = |group: &FeatureGroup| before.erasures.revisions_for(group);
+        let all = self.catalog.keep_drops((&before.catalog, self.map.version), revisions, &unapplied_us);
         for dropped in &all {
             self.drop_records.keep(dropped, &before.records, &before.loads);
             let Some(kept) = dropped.group() else { continue };

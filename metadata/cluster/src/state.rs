@@ -179,6 +179,7 @@ impl ClusterMetadata {
                 self.recover(command)?;
                 self.catalog.invalidate_hidden();
                 self.loads.invalidate_tables(|_| true);
+                self.drop_records.invalidate_tables();
                 Ok(Vec::new())
             }
             MetadataCommand::Generation((command, now_us)) => {

@@ -37,15 +37,16 @@ impl Catalog {
     }
 
     /// Keeps what a user's change has removed from `before`, the catalog at `version`, and returns it. `erasures`
-    /// gives the revisions of the lists that cover a feature group.
+    /// gives the revisions of the lists that cover a feature group, and `unapplied_us` is as in [`DroppedGroup`].
     pub fn keep_drops(
         &mut self,
         (before, version): (&Self, MapVersion),
         erasures: impl Fn(&FeatureGroup) -> Vec<(Salt, u64)>,
+        unapplied_us: &[i64],
     ) -> Vec<Arc<Dropped>> {
         let groups = before.groups.diff(&self.groups).filter_map(|difference| {
             let DiffItem::Remove(id, known) = difference else { return None };
-            let object = DroppedObject::Group(before.dropped_group(known, erasures(&known.group)).into());
+            let object = DroppedObject::Group(before.dropped_group(known, erasures(&known.group), unapplied_us).into());
             Some((id.0, subject_of(&known.group), object))
         });
         let views = before.views.diff(&self.views).filter_map(|difference| {
@@ -107,12 +108,13 @@ impl Catalog {
             || (!self.is_primary(project) && self.primary(project) != before.primary(project))
     }
 
-    fn dropped_group(&self, known: &KnownGroup, erasures: Vec<(Salt, u64)>) -> DroppedGroup {
+    fn dropped_group(&self, known: &KnownGroup, erasures: Vec<(Salt, u64)>, unapplied_us: &[i64]) -> DroppedGroup {
         let (group, mut scratch) = (&known.group, self.clone());
         self.other_generations(group.id).for_each(|hidden| scratch.discard(hidden.id));
         DroppedGroup {
             known: known.clone(),
             erasures,
+            unapplied_us: unapplied_us.to_vec(),
             history: self.history(group.id).cloned(),
             generations: scratch.remove_generations(group.id).map(Arc::unwrap_or_clone),
             grants: self.grants_of(group).cloned().collect(),

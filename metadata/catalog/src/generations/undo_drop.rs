@@ -8,6 +8,7 @@ use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::ExtensionMap;
 use stoa_protocol::logging::log_name;
+use stoa_protocol::source::StartPosition;
 use stoa_protocol::{ErrorBody, ErrorCode};
 
 use crate::context::ApplyContext;
@@ -16,6 +17,9 @@ use crate::state::{
     Catalog, Dropped, DroppedGroup, DroppedObject, DroppedView, KnownGroup, KnownHistory, name_of, name_of_view,
     subject_of,
 };
+
+const LATE_START: &str = "a drop of its feature group was undone, and its `start` can skip the records since that drop; \
+    rewind it to a time before the drop, or resume it to accept missing rows";
 
 impl Catalog {
     /// Brings back a kept drop. A feature group replaces one that has taken its name. A view that was defined again
@@ -98,6 +102,9 @@ impl Catalog {
             self.set_extensions(&entry.definition, &extensions_of(dropped))?;
         }
         let id = self.find_group(&group.project, &group.name, group.version)?.id;
+        for source in self.clone().sources_of(id).filter(|source| source.start != StartPosition::Earliest) {
+            self.stop_source(source.epoch, LATE_START);
+        }
         if let Some(history) = &kept.history {
             // The retention of a successor stays, because shortening it would delete history.
             let definition = self.history(id).map(|current| current.definition.clone());

@@ -100,6 +100,11 @@ impl DropRecords {
         self.update(|of| of.sets.iter().any(|set| set.name == name), |of| of.sets.retain(|set| set.name != name));
     }
 
+    /// Invalidates the table positions, because the rows may lack some of what was loaded.
+    pub fn invalidate_tables(&mut self) {
+        self.update(|_| true, |record| record.loads.iter_mut().for_each(|of| Arc::make_mut(of).invalidate_tables()));
+    }
+
     /// Changes the locations of the training sets.
     pub fn relocate(&mut self, relocation: &Relocation) {
         let moved = |set: &TrainingSet| Some(TrainingSet { location: relocation.training_set(set)?, ..set.clone() });

@@ -241,10 +241,18 @@ impl Catalog {
         self.groups().map(|known| &known.group).filter(|group| scope.covers(group))
     }
 
-    /// The entities whose keys an erasure applies to in those feature groups.
+    /// The dropped feature groups that an erasure applies to, wherever their rows are kept.
+    pub fn kept_groups_in<'a>(&'a self, scope: &'a ErasureScope) -> impl Iterator<Item = &'a FeatureGroup> {
+        let groups = self.kept_drops().filter_map(|dropped| Some(&dropped.group()?.known.group));
+        groups.filter(|group| !group.is_log() && scope.covers(group))
+    }
+
+    /// The entities whose keys an erasure applies to in feature groups. Of dropped ones, only those with exactly the
+    /// scope's key columns count, because the caller must say whether they identify the same people.
     pub fn entities_in(&self, scope: &ErasureScope) -> BTreeSet<String> {
         let held = self.groups().flat_map(|known| scope.held_keys(&known.group.erasable_columns()));
-        held.map(|key| key.entity).collect()
+        let kept = self.kept_groups_in(scope).flat_map(|group| scope.held_keys(&group.entity));
+        held.chain(kept.filter(|key| key.is_whole)).map(|key| key.entity).collect()
     }
 
     /// Checks the permission to erase keys.
@@ -252,8 +260,7 @@ impl Catalog {
     /// # Errors
     /// [`ErrorCode::Forbidden`], unless the caller is an operator or owns every project in the scope.
     pub fn may_erase(&self, principal: &Principal, scope: &ErasureScope) -> Result<(), ErrorBody> {
-        let kept = self.kept_groups().map(|dropped| &dropped.known.group).filter(|group| scope.covers(group));
-        let mut groups = self.groups_in(scope).chain(kept).peekable();
+        let mut groups = self.groups_in(scope).chain(self.kept_groups_in(scope)).peekable();
         let owns_all =
             groups.peek().is_some() && groups.all(|group| self.may_define(principal, &group.project).is_ok());
         if owns_all || self.may_operate(principal).is_ok() {
@@ -276,7 +283,7 @@ impl Catalog {
                 || self.is_moving_to(principal, &group.project)
                 || (is_home && self.may_mirror(principal, group))
         };
-        self.may_operate(principal).is_ok() || self.groups_in(scope).any(has_all_keys)
+        self.may_operate(principal).is_ok() || self.groups_in(scope).chain(self.kept_groups_in(scope)).any(has_all_keys)
     }
 }
 

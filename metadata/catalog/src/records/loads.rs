@@ -170,7 +170,7 @@ impl Stored {
         self.loads.insert(at, load.clone());
     }
 
-    fn invalidate_tables(&mut self) {
+    pub(super) fn invalidate_tables(&mut self) {
         self.tables.iter_mut().for_each(|position| position.generation = FeatureGroupId(0));
     }
 }

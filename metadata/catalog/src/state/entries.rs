@@ -124,6 +124,8 @@ pub struct DroppedGroup {
     pub known: KnownGroup,
     /// The revisions that the erasure lists had at the drop. Keys that were listed later have only older rows.
     pub erasures: Vec<(Salt, u64)>,
+    /// The times of the erasures that had not deleted their rows at the drop.
+    pub unapplied_us: Vec<i64>,
     pub(crate) history: Option<KnownHistory>,
     /// Without hidden generations. An archiver that is behind needs the switches.
     pub(crate) generations: Option<KnownGenerations>,
@@ -132,7 +134,15 @@ pub struct DroppedGroup {
     /// For a log, its view.
     pub(crate) logged_view: Option<KnownView>,
 }
-stoa_protocol::wire_struct!(DroppedGroup { known, erasures: list, history, generations, grants: list, logged_view });
+stoa_protocol::wire_struct!(DroppedGroup {
+    known,
+    erasures: list,
+    unapplied_us: list,
+    history,
+    generations,
+    grants: list,
+    logged_view
+});
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DroppedView {

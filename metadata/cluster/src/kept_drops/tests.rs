@@ -7,7 +7,7 @@ use stoa_protocol::catalog::{
 use stoa_protocol::change::ChangeRequest;
 use stoa_protocol::drops::{DropRequest, GrantDrop};
 use stoa_protocol::erasure::{Erasure, ErasureChange, ErasureScope, KeyHash, ListId, Salt};
-use stoa_protocol::source::StartPosition;
+use stoa_protocol::source::{SourceDefinition, StartPosition};
 use stoa_protocol::training::{TrainingChange, TrainingSet};
 use stoa_protocol::{Wire, versions};
 
@@ -219,4 +219,16 @@ fn a_project_keeps_only_its_newest_drops() {
     change(&mut state, all.clone(), vec![]);
     change(&mut state, vec![], all.iter().map(Definition::id).collect());
     assert_eq!((state.is_deleted(first), state.catalog.kept_drops().count()), (true, KEPT_DROPS_MAX));
+}
+
+#[test]
+fn a_source_that_would_skip_the_records_since_the_drop_stops_at_an_exchange() {
+    for (start, is_stopped) in [(StartPosition::Earliest, false), (StartPosition::Latest, true)] {
+        let (mut state, group) = cluster();
+        let source = SourceDefinition { start, ..status(&with_source(start)).definition };
+        drop_group(&mut state);
+        change(&mut state, vec![Definition::Group(group), Definition::Source(source)], vec![]);
+        undo(&mut state, &Subject::Group(name())).unwrap();
+        assert_eq!(status(&state).stopped.is_some(), is_stopped);
+    }
 }

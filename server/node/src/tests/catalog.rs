@@ -123,6 +123,7 @@ async fn a_group_in_use_is_not_dropped_and_a_recreated_one_has_no_old_rows() {
     until("all replicas have the row", || (1..=3).all(|node| rows(node) == 1)).await;
     assert_eq!(remove(&client, &group).await.unwrap().dropped, 1);
     assert!(client.group("shop/stats@1").await.is_err());
+    client.discard_drop(&client.kept_drops(None, LIMIT).await.unwrap()[0]).await.unwrap();
     until("the rows of the dropped group are gone", || (1..=3).all(|node| rows(node) == 0)).await;
 
     apply(&client, &format!("{USERS}---{ORDER}")).await;

@@ -180,7 +180,8 @@ async fn fetch_keys(client: &Client, state: &ClusterMetadata, records: &Records)
     if let Some(home) = catalog.federation().and_then(|federation| federation.cluster(&federation.home)) {
         remote = client.for_cluster(home).await?.export_erasures(|of| of == list).await?.pop();
     }
-    let own = Vec::from_iter(catalog.groups_in(&list.scope).filter(|group| catalog.is_primary(&group.project)));
+    let groups = catalog.groups_in(&list.scope).chain(catalog.kept_groups_in(&list.scope));
+    let own = Vec::from_iter(groups.filter(|group| catalog.is_primary(&group.project)));
     let has_tables = state.erasure_log.tables.values().any(|table| list.scope.covers_columns(&table.entity));
     let has_fenced_copy = catalog.groups_in(&list.scope).any(|group| catalog.is_fenced(group.id));
     // A member can keep feature groups that its home has lost, and that the caller has therefore not seen.

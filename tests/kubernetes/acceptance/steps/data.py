@@ -63,6 +63,8 @@ def memory_limit(test: Scenario) -> None:
     say(f"   the load was refused at {used / 2**20:.0f} of {limit / 2**20:.0f} MiB")
     assert used > _FULL_SHARE_MIN * limit, "the load did not get near the limit"
     test.release.run("stoa", "drop", "group", _WIDE, "--yes")
+    # A node at its limit may have made the cluster discard it already.
+    test.release.run("sh", "-c", f"stoa rollback {_WIDE} --discard dropped --yes || true")
 
 
 def _define(test: Scenario, name: str, features: list[str]) -> None:

@@ -60,10 +60,22 @@ impl RollbackCommand {
     pub(super) async fn undo_drop(&self, client: &Client, drops: &Drops, kind: Dropped) -> anyhow::Result<u8> {
         let now_us = client.cluster_time_us().await;
         let after_us = self.to.map(|to| to.time_us(now_us)).transpose()?.flatten();
-        let kept = choose(&drops.own, kind, after_us).with_context(|| {
+        let home = drops.at_home(client).await.context("an undo changes definitions, so it needs the home cluster")?;
+        let at_home = home.as_ref().and_then(|(home, all)| Some((home, choose(all, kind, after_us)?)));
+        let at_home = at_home.filter(|(_, kept)| kept.undo.replaces.is_none());
+        let (mut own, mut last_step) = (drops.own.clone(), None);
+        if let Some((home, kept)) = at_home.filter(|_| kind == Dropped::Group)
+            && client.generations(&self.group).await.is_ok()
+        {
+            // The member has the feature group and its home does not. Unless the member is only behind, an earlier
+            // attempt has failed between the two steps.
+            _ = stoa_definitions::confirm_clusters(home).await;
+            own = Drops::find(client, &self.group).await?.own;
+            last_step = client.generations(&self.group).await.is_ok().then_some(kept);
+        }
+        let kept = last_step.or_else(|| choose(&own, kind, after_us)).with_context(|| {
             format!("no such drop of {} is kept; `stoa status --json` lists those of the last day", drops.name)
         })?;
-        let home = drops.at_home(client).await.context("an undo changes definitions, so it needs the home cluster")?;
         let consequences = client.assess_undo(kept).await;
         let accepted = match self.accept.accepted().check(&consequences) {
             Err(refusal) if self.yes || self.dry_run => return Err(refusal.into()),
@@ -74,13 +86,16 @@ impl RollbackCommand {
         summary += &match kind {
             Dropped::View => format!(", with {}.", count(kept.training_sets.into(), "named training set")),
             _ if kept.undo.replaces.is_some() => ", with its rows, and drops the one that has its name now.".to_owned(),
-            _ => ", with its rows. Apply its grants and sources again.".to_owned(),
+            _ => ", with its rows. Apply its grants and sources again, and rewind a source to before that time unless it \
+                  has `start: earliest`."
+                .to_owned(),
         };
         if !self.dry_run {
-            let at_home = home.as_ref().and_then(|(home, all)| Some((home, choose(all, kind, after_us)?)));
-            let mut steps = Vec::from_iter(at_home.filter(|(_, kept)| kept.undo.replaces.is_none()));
-            // A member keeps a feature group that its home lacks, but removes such a view.
-            steps.insert(if kind == Dropped::Group { 0 } else { steps.len() }, (client, kept));
+            let mut steps = Vec::from_iter(at_home);
+            if last_step.is_none() {
+                // A member keeps a feature group that its home lacks, but removes such a view.
+                steps.insert(if kind == Dropped::Group { 0 } else { steps.len() }, (client, kept));
+            }
             for (client, kept) in steps {
                 client.accepting(accepted).undo_drop(kept).await?;
             }

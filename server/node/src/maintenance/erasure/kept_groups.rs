@@ -79,12 +79,12 @@ impl Eraser {
     ) -> Result<(Vec<Found>, Option<u64>), ErrorBody> {
         let examiner = Arc::new(Examiner::new(list, &dropped.known.group, ALL_ERASURES)?);
         let revision = dropped.erasures.iter().find(|(salt, _)| *salt == list.id().salt).map_or(0, |(_, at)| *at);
-        let list = list.clone();
+        let (list, unapplied_us) = (list.clone(), dropped.unapplied_us.clone());
         let examine = move |row: Scanned<'_>| {
             let (hash, erasure) = row.stored.and_then(|_| examiner.erasure_of(row.key))?;
             // A row was written before the drop, so it precedes a later erasure even if its event is dated ahead. An
             // old erasure can also be listed after the drop, by a restore.
-            let is_older = list.has_changed_since(hash, revision)
+            let is_older = (list.has_changed_since(hash, revision) || unapplied_us.contains(&erasure.erased_us))
                 && row.event_us <= erasure.erased_us.saturating_add(EVENT_FUTURE_US_MAX);
             let (until_us, event_us) = (erasure.until_us, row.event_us);
             let whole = is_older.then(|| Found { key: row.key.to_vec(), hash, until_us, event_us, is_row: true });

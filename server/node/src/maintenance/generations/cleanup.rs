@@ -1,7 +1,6 @@
 //! Discards staged and previous [generations](super) and kept drops that are old or abandoned, or whose memory is
 //! needed. It runs on the metadata leader.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +10,8 @@ use stoa_cluster::records::RecordChange;
 use stoa_env::BootTime;
 use stoa_protocol::generation::{ABANDONED_AFTER_US, Cause, EVICT_AT_PERCENT, GenerationCommand, PREVIOUS_KEPT_US};
 use stoa_protocol::kept_drop::{DropId, KeptDropCommand};
-use stoa_protocol::message::{Empty, Kind, MemoryUsageAnswer};
-use stoa_protocol::{FeatureGroupId, PartitionSetId};
+use stoa_protocol::message::{Empty, Kind, MemoryUsageAnswer, NodeMemory};
+use stoa_protocol::{FeatureGroupId, NodeId};
 use stoa_raft::metadata::{ClusterMetadata, MetadataMachine};
 
 use super::GenerationManager;
@@ -20,6 +19,8 @@ use crate::context::PEER_TIMEOUT;
 use crate::metadata::Attempt;
 
 const RUN_EVERY: Duration = Duration::from_secs(1);
+/// The further pause while only drops are kept, which is most of the time in some clusters.
+const DROPS_PAUSE: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Reason {
@@ -91,6 +92,9 @@ pub(crate) async fn run(manager: Arc<GenerationManager>) {
             None => {}
         }
         stoa_env::sleep(RUN_EVERY).await;
+        if !state.catalog.has_hidden() {
+            _ = stoa_env::timeout(DROPS_PAUSE, states.changed()).await;
+        }
     }
 }
 
@@ -102,13 +106,14 @@ impl GenerationManager {
         let nodes = Vec::from_iter(state.map.nodes.iter().map(|node| node.id));
         let mut usages = self.ctx.broadcast::<MemoryUsageAnswer>(&nodes, Kind::Room, &Empty, RUN_EVERY).await;
         usages.insert(self.ctx.info.id, Ok(self.memory.memory_usage()));
-        let [nearly_full, full] = [EVICT_AT_PERCENT, 100].map(|percent| {
-            let is_over =
-                |node| matches!(usages.get(&node), Some(Ok(of)) if of.max > 0 && of.used >= of.max / 100 * percent);
-            let sets =
-                state.map.sets.iter().filter(|set| {
-                    set.partitions.iter().flat_map(|of| &of.replicas).any(|replica| is_over(replica.node))
-                });
+        let nodes_over = |percent: u64| {
+            let is_over = |of: &MemoryUsageAnswer| of.max > 0 && of.used >= of.max / 100 * percent;
+            Vec::from_iter(usages.iter().filter(|(_, usage)| usage.as_ref().is_ok_and(is_over)).map(|(node, _)| *node))
+        };
+        let [nearly_full, full] = [EVICT_AT_PERCENT, 100].map(nodes_over).map(|over| {
+            let sets = state.map.sets.iter().filter(|set| {
+                set.partitions.iter().flat_map(|of| &of.replicas).any(|replica| over.contains(&replica.node))
+            });
             BTreeSet::from_iter(sets.map(|set| set.id))
         });
         let (mut all, mut found) = (Vec::from_iter(state.catalog.all_generations()), Vec::new());
@@ -143,17 +148,13 @@ impl GenerationManager {
                 found.extend(full.contains(&set).then_some((staged.id, Reason::MemoryFull)));
             }
         }
-        let drops = self.discardable_drops(&nearly_full, now_us).await.into_iter().flatten();
+        let drops = self.discardable_drops(&nodes_over(EVICT_AT_PERCENT), now_us).await.into_iter().flatten();
         found.into_iter().map(|(id, reason)| (Kept::Generation(id), reason)).chain(drops).collect()
     }
 
     /// A drop gives way to a node's memory limit, the largest first, but never to a quota: that is its owner's choice.
     /// This also records the time of new drops.
-    async fn discardable_drops(
-        &self,
-        nearly_full: &BTreeSet<PartitionSetId>,
-        now_us: i64,
-    ) -> Option<Vec<(Kept, Reason)>> {
+    async fn discardable_drops(&self, nearly_full: &[NodeId], now_us: i64) -> Option<Vec<(Kept, Reason)>> {
         let replica = self.metadata.table.metadata_leader()?;
         let state = replica.query_machine(|machine: &MetadataMachine| machine.state().clone()).await.ok()?;
         let ClusterMetadata { catalog, drop_records, .. } = &state;
@@ -163,15 +164,25 @@ impl GenerationManager {
         }
         let is_old = |id: &DropId| drop_records.dropped_us(*id).is_some_and(|us| us < now_us - PREVIOUS_KEPT_US);
         let old = catalog.kept_drops().map(|dropped| dropped.id).filter(is_old);
-        let mut needed = Vec::from_iter(catalog.kept_groups().map(|dropped| &dropped.known.group));
-        needed.retain(|group| nearly_full.contains(&group.set));
-        if !needed.is_empty() {
-            let bytes = BTreeMap::from_iter(self.memory.memory().groups.iter().map(|of| (of.group, of.used.total)));
-            needed.sort_by_key(|group| Reverse(bytes.get(&group.id).copied()));
+        let mut found = Vec::from_iter(old.map(|id| (Kept::Drop(id), Reason::Expired)));
+        if !nearly_full.is_empty() && catalog.kept_groups().next().is_some() {
+            let mut memories = self.ctx.broadcast::<NodeMemory>(nearly_full, Kind::Memory, &Empty, RUN_EVERY).await;
+            memories
+                .extend(nearly_full.contains(&self.ctx.info.id).then(|| (self.ctx.info.id, Ok(self.memory.memory()))));
+            let groups = memories.into_values().flatten().flat_map(|memory| memory.groups);
+            let stored = Vec::from_iter(groups.filter(|of| of.used.rows > 0).map(|of| (of.group, of.used.total)));
+            found.extend(largest_drop(&state, &stored).map(|id| (Kept::Drop(id), Reason::MemoryNeeded)));
         }
-        let needed = needed.into_iter().map(|group| (Kept::Drop(group.id.into()), Reason::MemoryNeeded));
-        Some(old.map(|id| (Kept::Drop(id), Reason::Expired)).chain(needed).collect())
+        Some(found)
     }
+}
+
+/// The kept feature group with the most bytes. A drop can be the only copy of its rows, so there is none while the rows of
+/// an earlier discard are still being removed.
+fn largest_drop(state: &ClusterMetadata, stored: &[(FeatureGroupId, u64)]) -> Option<DropId> {
+    let kept = stored.iter().filter(|(id, _)| state.catalog.kept_group(*id).is_some());
+    let is_freeing = stored.iter().any(|(id, _)| state.is_deleted(*id));
+    kept.max_by_key(|(id, bytes)| (*bytes, *id)).filter(|_| !is_freeing).map(|(id, _)| (*id).into())
 }
 
 #[cfg(test)]
