@@ -10,7 +10,7 @@ import pytest
 from documents import CUSTOMER, SUMS, WIDE, N, ago, project, table
 from node_processes import stop
 from stoa.offline._tables.addresses import record_addresses, recorded_addresses
-from stoa.offline._tables.state import HistoryGap
+from stoa.offline._tables.state import HistoryGap, State
 from stoa.offline._tables.storage import Storage
 from stoa.offline._tables.table import Table
 from stoa.offline._tables.takeover import Takeover
@@ -91,6 +91,14 @@ def test_a_gap_that_lasts_long_after_the_confirmation_prevents_the_rebuild():
     for minutes, is_prevented in ((4, False), (60, True)):
         gap = HistoryGap("recovered", minute_us, minutes * minute_us, repaired=True, accepted=True)
         assert takeover.prevents_rebuild(gap, state=None) == is_prevented
+
+
+def test_a_late_confirmation_covers_the_gap_of_a_table_that_began_with_mirrored_writes():
+    promotion = Takeover("old", None, as_of_us=0, started_us=50, confirmed_us=60)
+    gaps = HistoryGap("adopted", 5, 10, repaired=True), HistoryGap("adopted", 40, 30, repaired=True)
+    for merged, covered in (({}, [False, False]), ({"id": "scores_v1.2"}, [False, True])):
+        state = State("new", {}, gaps=gaps, merged=merged)
+        assert [promotion.covers(gap, state) for gap in gaps] == covered
 
 
 @pytest.mark.full

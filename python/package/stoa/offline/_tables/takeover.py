@@ -83,7 +83,11 @@ class Takeover:
             return False
         # A table that was started without a confirmation, and has been appended since, began with the restored rows.
         if gap.cause in get_args(LossyCause) or (gap.cause == "late_start" and state.merged):
-            return gap.until_us >= (self.started_us if self.is_promotion(state) else self.as_of_us)
+            if not self.is_promotion(state):
+                return gap.until_us >= self.as_of_us
+            # An appended table may begin with writes that were mirrored before the promotion. Its gap then ends there.
+            last = [one for one in state.gaps if one.cause in get_args(LossyCause)][-1:]
+            return gap.until_us >= self.started_us or (bool(state.merged) and [gap] == last and gap.cause == "adopted")
         # An earlier attempt at the recovery may have merged rows too.
         losses = (one.until_us for one in state.gaps if one.cause in get_args(LossyCause) and self.covers(one, state))
         return gap.cause in ("overflow", "unrecorded") and gap.until_us >= min([self.started_us, *losses])
