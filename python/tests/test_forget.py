@@ -340,7 +340,7 @@ def test_the_table_of_a_dropped_group_of_another_entity_needs_a_decision(cluster
     archive(cluster, history)
     stop_archiving(cluster)
     cluster.drop("group", "p/part@1", accept=KINDS)
-    with pytest.raises(stoa.InvalidInput, match="--include part .* --exclude part"):
+    with pytest.raises(stoa.InvalidInput, match='include="part" .* exclude="part"'):
         cluster.forget("payer", code=7)
     cluster.discard_drop("p/part@1")
     labels = history / "_training_sets/p/dropped/labels"

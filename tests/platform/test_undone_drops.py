@@ -184,6 +184,6 @@ def test_a_full_node_discards_only_the_drop_whose_memory_it_needs(testbed: Testb
     drop(cluster, ORDERS)
     commands = drop(cluster, SCORES)
     until(lambda: kept(cluster), lambda names: f"group {ORDERS}@1" not in names)
-    until(lambda: cluster.run("status", "--memory").output, lambda status: ORDERS not in status)
+    until(lambda: cluster.run("status").output, lambda status: len(re.findall(r" [1-8]\d % of 128", status)) == 3)
     follow(cluster, commands)
     cluster.reads(SCORES, ROWS)
