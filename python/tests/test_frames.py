@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 import pandas as pd
 import polars as pl
+import pyarrow as pa
 import pytest
 
 import stoa
@@ -104,6 +105,35 @@ def test_bad_rows_stop_all_unless_they_are_to_be_skipped(define: Define) -> None
     assert view.get([1]).status("x") == ["not_found"]
     assert group.write(frame, on_bad="skip", **options).ignored_columns == ["other"]
     assert view.get([1, 2]).to_dict() == {"x": [1, None]}
+
+
+@pytest.mark.parametrize("stream", [pa.Table.to_reader, lambda table: (row for row in table.to_pylist())])
+def test_a_stream_that_a_failed_write_has_read_is_refused(define: Define, stream: Any) -> None:
+    group, view = define({"x": "Int64"})
+    rows = stream(table := pa.table({"id": [1, None], "x": [1, 2]}))
+    with pytest.raises(stoa.BadRows):
+        group.write(rows)
+    with pytest.raises(stoa.InvalidInput, match="already read.*create it again"):
+        group.write(rows, on_bad="skip")
+    assert group.write(stream(table), on_bad="skip").rows_bad == 1
+    assert view.get([1]).to_dict() == {"x": [1]}
+
+
+def test_a_dict_that_lacks_a_feature_does_not_erase_it(define: Define) -> None:
+    group, view = define({"x": "Int64", "y": "Int64"})
+    group.write([{"id": 1, "y": 7}])
+    with pytest.raises(stoa.InvalidInput, match="rows 0 and 1 has x, y"):
+        group.write(rows := [{"id": 1, "x": 2}, {"id": 2, "y": 1}])
+    group.write(rows[:1])
+    assert view.get([1]).to_dict() == {"x": [2], "y": [7]}
+    group.write(pd.DataFrame(rows))
+    assert view.get([1]).to_dict() == {"x": [2], "y": [None]}
+
+
+def test_the_factor_of_a_time_unit_counts(define: Define) -> None:
+    group, view = define({"seen": "Timestamp"})
+    group.write({"id": [1], "seen": np.array([170_000_000], "datetime64[10s]")})
+    assert view.get([1]).to_dict() == {"seen": [datetime.fromtimestamp(1_700_000_000, UTC)]}
 
 
 def test_extra_columns_are_named_if_no_feature_is_missing(define: Define) -> None:

@@ -316,8 +316,10 @@ def test_a_series_is_logged_only_on_the_rows_of_its_index(lab):
     assert list(filtered.to_pandas().index) == [0, 1, 2]
     lab.log("r", {"out_share": pd.Series([0.1, 0.3, 0.2], filtered.to_pandas().index)}, filtered)
     ranked = pd.Series([0.1, 0.3, 0.2], lab.answer.to_pandas().index).sort_values()
-    with pytest.raises(stoa.InvalidInput, match="sort_index"):
+    with pytest.raises(stoa.InvalidInput, match="an array in the order of the answer"):
         lab.log("r", {"out_share": ranked})
+    with pytest.raises(stoa.InvalidInput, match="a named index"):
+        lab.log("r", {"out_share": pd.Series([0.1, 0.3, 0.2], pd.Index([7, 8, 9], name="number"))})
     lab.log("r", {"out_share": ranked.sort_index()}, model="sorted")
     for one_row in [0.5], pl.Series([0.5]), pd.Series([0.5]):
         with pytest.raises(stoa.InvalidInput, match="1 value for 3 rows"):

@@ -1,7 +1,9 @@
 """Takes the columns out of a table of any library. Every argument that holds rows passes through here."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Any
+from weakref import WeakSet
 
 import numpy as np
 
@@ -13,6 +15,7 @@ from .errors import InvalidInput
 Columns = list[tuple[str, Any]]
 """Names and columns, in order. A name may occur twice."""
 
+_READ_BY_FAILED_CALLS: WeakSet[Any] = WeakSet()
 _IN_MEMORY = ("pandas", "DataFrame"), ("pandas", "Series"), ("polars", "DataFrame"), ("pyarrow", "Table")
 
 
@@ -126,6 +129,36 @@ def repeatable(given: Any) -> Any:
     if isinstance(given, Mapping):
         return {name: list(column) if isinstance(column, Iterator) else column for name, column in given.items()}
     return list(given) if isinstance(given, Iterator) and not is_arrow_stream(given) else given
+
+
+@contextmanager
+def reading_once(given: Any) -> Iterator[None]:
+    """Refuses an iterator or Arrow reader that a failed call has read, because a retry would miss those rows."""
+    if not (isinstance(given, Iterator) or is_a(given, "pyarrow", "RecordBatchReader")):
+        yield
+        return
+    if given in _READ_BY_FAILED_CALLS:
+        raise InvalidInput(f"a call that failed has already read this {type(given).__name__}; create it again")
+    try:
+        yield
+    except BaseException as error:
+        error.add_note(f"The {type(given).__name__} may have been read. Create it again before you retry.")
+        # Some built-in iterators have no weak references.
+        with suppress(TypeError):
+            _READ_BY_FAILED_CALLS.add(given)
+        raise
+
+
+def check_same_names(rows: Any) -> None:
+    """Refuses a list of dicts in which one lacks a name, because the null in its place would erase a stored value."""
+    if isinstance(rows, (list, tuple)) and rows and isinstance(first := rows[0], Mapping):
+        for position, row in enumerate(rows):
+            if isinstance(row, Mapping) and row.keys() != first.keys():
+                names = ", ".join(sorted(map(str, row.keys() ^ first.keys())))
+                raise InvalidInput(
+                    f"only one of the rows 0 and {position} has {names}. Pass None or a pandas frame to clear values, "
+                    "or write such rows separately to keep them"
+                )
 
 
 def in_memory(given: Any) -> Any:

@@ -21,7 +21,7 @@ from .errors import InvalidInput
 ARROW_ERRORS = (pa.ArrowException, ValueError, TypeError, OverflowError)
 """What pyarrow raises for values that it cannot convert."""
 
-_ARROW_TIME_UNITS = ("D", "s", "ms", "us", "ns")
+_ARROW_TIME_UNITS = [(unit, 1) for unit in ("D", "s", "ms", "us", "ns")]
 _FAMILIES = [(int, float, Decimal, np.number), (list, np.ndarray), datetime, str]
 
 
@@ -85,7 +85,8 @@ def typed_column(values: Any) -> Any:
     # pyarrow would cut each string of NumPy at its first zero byte.
     if values.ndim != 1 or dtype.kind not in "biufmM" or not dtype.isnative:
         return None
-    return values if dtype.kind != "M" or np.datetime_data(dtype)[0] in _ARROW_TIME_UNITS else None
+    # It would also ignore the factor in a unit such as 10s.
+    return values if dtype.kind != "M" or np.datetime_data(dtype) in _ARROW_TIME_UNITS else None
 
 
 def _array(values: Any, kind: str) -> Any:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, Unpack
 
 from . import _native
 from ._buffered_writer import BufferedWriter
-from ._columns import columns_of, in_memory, is_arrow_stream, is_spark_frame, repeatable
+from ._columns import check_same_names, columns_of, in_memory, is_arrow_stream, is_spark_frame, reading_once, repeatable
 from ._consequences import Accept
 from ._greenlets import blocking
 from ._imports import importing
@@ -233,7 +233,9 @@ class Group(Handle[_native.Group]):
     def _write(self, frame: Any, meter: Meter, options: WriteOptions) -> WriteReport:
         check_table_options(frame, options)
         try:
-            report = self._route(repeatable(frame), meter, options)
+            with reading_once(frame):
+                check_same_names(rows := repeatable(frame))
+                report = self._route(rows, meter, options)
         finally:
             # This ends a write that has outlived its greenlet.
             meter.is_cancelled = True

@@ -30,6 +30,7 @@ from ._values import STRING_KEY, is_a, to_python, typed
 from .errors import InvalidInput, StoaError
 
 _SECONDS_MAX = 60
+_BY_POSITION = "pass an array in the order of the answer's rows"
 _WARNING_PAUSE_S = 60
 # A forked process keeps this many requests while it connects.
 _WAITING_MAX = 1000
@@ -279,11 +280,13 @@ class _Sender:
 def _check_pairing(answer: Answer, predictions: Collection[Any], shown: Any) -> None:
     """Refuses arguments that would put a prediction on the wrong row."""
     own, keys = common_index(predictions), answer._key_index
+    if keys is None and own is not None and any(own.names):
+        raise InvalidInput(f"the predictions have a named index, but the keys had none; {_BY_POSITION}")
     # Predictions that were computed from `to_pandas()` have its index, which may be the row numbers.
     is_numbered = answer._index is None and own is not None and _are_row_numbers(own)
     if is_numbered and (keys is None or not _are_row_numbers(keys)):
         if not own.is_monotonic_increasing:
-            raise InvalidInput("the index of the predictions is not in row order; use sort_index(), or pass an array")
+            raise InvalidInput(f"the index of the predictions is not in row order; {_BY_POSITION}")
         return
     index = common_index(predictions, keys)
     if index is not None and is_a(shown, "pandas", "Index") and not np.array_equal(index, np.arange(len(index))):

@@ -18,7 +18,7 @@ from typing import Any, Unpack
 
 from ... import _native
 from ..._client import Client
-from ..._columns import is_arrow_stream, is_spark_frame, repeatable
+from ..._columns import is_arrow_stream, is_spark_frame, reading_once, repeatable
 from ..._consequences import kinds_of
 from ..._group import Group
 from ..._loads import Mode, recording
@@ -124,7 +124,8 @@ def backfill(
     """`source` and `options` are as for `Group.write`."""
     if arguments_of(options).keys() & {"replace", "max_shrink"}:
         raise InvalidInput("a backfill only adds rows, so it takes neither replace nor max_shrink; use write instead")
-    report = _backfill(group, source, options, Meter(progress), ProcessResult, before)
+    with reading_once(source):
+        report = _backfill(group, source, options, Meter(progress), ProcessResult, before)
     if warned := check_warnings(report.checks):
         warnings.warn(f"{group.name}: {warned}", stacklevel=3)
     return report

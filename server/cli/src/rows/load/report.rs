@@ -182,7 +182,7 @@ fn remarks(FileOutcome { report, table, .. }: &FileOutcome) -> Vec<String> {
             Some(_) => format!("this version was loaded before{when}, and was not written again"),
             None => format!(
                 "this file was loaded before{when}, and was not written again. Use a new --name NAME to load it \
-                 again (aggregates would count its rows twice)"
+                 again (aggregates without event IDs also need --accept count-twice)"
             ),
         });
     } else if report.rows_before > 0 {
