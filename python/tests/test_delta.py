@@ -264,7 +264,7 @@ def test_aggregates_count_each_event_once(define):
     put(id=[1, 1], x=[1, 10], at=ago(1, 2)).optimize.compact()
     with pytest.raises(InvalidInput, match="would count them twice"):
         group.write("t")
-    group.write("t", changes=True)
+    group.write("t", changes=True, accept="count-twice")
     group.write("t")
     assert total() == 12
     DeltaTable("t").delete("x = 10")

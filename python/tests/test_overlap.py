@@ -1,5 +1,6 @@
 """Without event IDs, what would count a period twice is refused, and each remedy gives the right counts."""
 
+import pickle
 import re
 from datetime import timedelta
 
@@ -7,6 +8,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from stoa._load_job import LoadJob
 from stoa.definitions import to_yaml
 from stoa.errors import Conflict, InvalidInput, NotFound, Unaccepted
 from support import command
@@ -63,9 +65,10 @@ def test_a_file_that_overlaps_counted_events_is_refused(client, define, here):
     refused(group.write, export("monday (1).parquet", events(5, 4)))
     # A new schema version changes the sessions.
     client.apply(definition_of(group, ttl="30d"))
-    command(client, "load", group.name, "monday.parquet", "new.parquet", export("more.parquet", events(1, key=3)))
+    files = "monday.parquet", "new.parquet", export("more.parquet", events(1, key=3))
+    run(client, "load", group.name, *files).check_returncode()
     assert read(view) == 5
-    command(client, "load", group.name, export("late.parquet", events(2.5, 1)), "--accept", "count-twice")
+    run(client, "load", group.name, export("late.parquet", events(2.5, 1)), "--accept=count-twice").check_returncode()
     assert read(view) == 7
     group.write("grown.parquet", replace=True, accept="delete-rows")
     assert read(view) == 3
@@ -98,6 +101,26 @@ def test_a_frame_is_refused_for_a_copy_but_not_for_late_events(define, here, mor
     group.write(events(3.25, 2), rows_per_batch=1)
     group.write(events(2), force=True)
     assert (trained if more else read)(view) == 7
+
+
+def test_a_load_in_parts_is_refused_for_a_copy_unless_it_is_resumed(define):
+    group, view = define(FIELDS, aggregates=[COUNT], event_time="at")
+
+    def load(identity, parts, written):
+        """In the order of a Spark job, whose tasks send their findings to the driver."""
+        with LoadJob(group, {"dry_run": True}, input="") as check:
+            overlap = pickle.loads(pickle.dumps(next(filter(None, map(check.token.find_overlap, parts)), None)))
+        with LoadJob(group, {}, input="parts", identity=identity) as job:
+            job.accept([], overlap)
+            results = [job.token.write([rows], part) for part, rows in enumerate(parts[:written])]
+            if written == len(parts):
+                job.finish(results)
+
+    for written in (1, 2):
+        load("first", [events(4), events(3)], written)
+    for _ in range(2):
+        refused(load, "grown", [events(2), events(4, 3)], 2)
+    assert read(view) == 2
 
 
 @pytest.mark.full
