@@ -67,7 +67,8 @@ fn apply(state: &mut ClusterMetadata, command: &MetadataCommand) -> Result<(), S
     next.raise_version();
     assert_eq!(ClusterMetadata::from_bytes(&next.to_bytes()).unwrap(), next);
     let diff: Vec<u8> = diff::pieces(state, &next).flatten().collect();
-    assert_eq!(diff::Patch::new(state, &diff).unwrap().step(), Ok(Some(next.versioned())));
+    let mut patch = diff::Patch::new(state, &diff).unwrap();
+    assert_eq!(std::iter::repeat_with(|| patch.step().unwrap()).flatten().next(), Some(next.versioned()));
     *state = next;
     Ok(())
 }
