@@ -111,7 +111,7 @@ def test_a_load_in_parts_is_refused_for_a_copy_unless_it_is_resumed(define):
         with LoadJob(group, {"dry_run": True}, input="") as check:
             overlap = pickle.loads(pickle.dumps(next(filter(None, map(check.token.find_overlap, parts)), None)))
         with LoadJob(group, {}, input="parts", identity=identity) as job:
-            job.accept([], overlap)
+            job.accept([job.token.check([rows]) for rows in parts], overlap)
             results = [job.token.write([rows], part) for part, rows in enumerate(parts[:written])]
             if written == len(parts):
                 job.finish(results)
