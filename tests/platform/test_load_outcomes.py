@@ -12,12 +12,12 @@ from waiting import until
 def test_outcomes_follow_rollbacks_and_vanished_clients(cluster: Cluster) -> None:
     cluster.apply(project("shop"), CUSTOMER, group("shop/prices"))
     prices = cluster.client().group("shop/prices@1")
-    alive = _native.RunningLoad(prices._open(), "merge", "alive", "", 0)
-    _native.RunningLoad(prices._open(), "merge", "vanished", "", 0)
     for n in (1, 2):
         prices.write([{"customer_id": 1, "n": n, "at": ago()}], replace=True)
     cluster.must("rollback", prices.name, "--yes")
-    expected = ["rolled_back", "finished", "interrupted", "running"]
+    alive = _native.RunningLoad(prices._reopen(), "merge", "alive", "", 0)
+    _native.RunningLoad(prices._reopen(), "merge", "vanished", "", 0)
+    expected = ["interrupted", "running", "rolled_back", "finished"]
     until(lambda: [load.outcome for load in prices.loads()], expected.__eq__)
 
     alive.end("failed", {}, None, [])
