@@ -294,6 +294,7 @@ impl<T: Transport> Shared<T> {
     }
 
     /// Like [`Self::body`], for a scan or change stream.
+    #[cfg(feature = "stream")]
     pub(crate) fn stream_body<R: Wire>(&self, request: &R) -> Vec<u8> {
         match self.is_reader {
             true => self.body(request),
