@@ -50,7 +50,7 @@ class Cluster:
     def define(self, *features, name=None, entity="e", **more):
         features = features or [Feature("x", "Binary")]
         group = stoa.FeatureGroup(name or f"g{next(_numbers)}", project="p", entity=entity, features=features, **more)
-        self.client.apply(group, accept="clear-features")
+        self.client.apply(group, accept=["clear-features", "expire-rows"])
         return self.client.group(group)
 
     def reader(self, group, position=None, first_order=1):

@@ -8,7 +8,7 @@ import os
 import threading
 import time
 import weakref
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -117,7 +117,7 @@ class Logger:
         columns: dict[str | None, Any] = {} if predictions is None else {None: predictions}
         if named is not None:
             columns = dict(named)
-        _check_pairing(answer, columns.values(), shown)
+        _check_pairing(answer, columns, shown)
         is_frame = named is not None and not isinstance(predictions, Mapping)
         numbers = None if shown is None else _numbers(shown)
         entry = _Entry(answer, (request_id, model), columns, is_frame, keys or {}, numbers)
@@ -277,10 +277,11 @@ class _Sender:
             )
 
 
-def _check_pairing(answer: Answer, predictions: Collection[Any], shown: Any) -> None:
+def _check_pairing(answer: Answer, columns: Mapping[str | None, Any], shown: Any) -> None:
     """Refuses arguments that would put a prediction on the wrong row."""
+    predictions = columns.values()
     own, keys = common_index(predictions), answer._key_index
-    if keys is None and own is not None and any(own.names):
+    if keys is None and own is not None and any(name and name not in columns for name in own.names):
         raise InvalidInput(f"the predictions have a named index, but the keys had none; {_BY_POSITION}")
     # Predictions that were computed from `to_pandas()` have its index, which may be the row numbers.
     is_numbered = answer._index is None and own is not None and _are_row_numbers(own)

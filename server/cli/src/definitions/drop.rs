@@ -146,7 +146,7 @@ impl DropOptions {
         warn(&assessment.review.warnings);
         warn(assessment.restart_warning().filter(|_| if_unused || self.dry_run).as_slice());
         if self.dry_run {
-            accept::report(assessment.consequences());
+            assessment.consequences().try_for_each(|consequence| print_line(&consequence.to_string()))?;
             match (assessment.failure.clone(), what) {
                 // The count is of use even if something else must be dropped first.
                 (Some(error), Droppable::Group(_) | Droppable::Source(_)) => {
