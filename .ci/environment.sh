@@ -22,6 +22,10 @@ slow_tests=(
   a_restarted_survivor_that_was_behind partitions_recover_during_a_move a_project_in_a_pool_has_its_nodes
   a_leader_whose_disk_hangs an_emptied_node_is_rebuilt_automatically client_certificates_stay_revoked
   a_damaged_or_missing_file_or_a_wrong_key a_node_that_cannot_read_its_certificate
+  bad_requests_are_refused_by_name an_interrupted_load_resumes_and_a_repeated one_full_disk_moves_leaders
+  a_replaced_node_ rows_are_rejected_at_the_memory_limit each_cluster_of_a_federation_enforces
+  interrupted_backups_and_restores before_cluster_version_22_a_removal bad_peers_use_bounded_memory
+  a_node_asks_for_huge_pages a_crash_loop_accumulates an_extension_survives_export
 )
 # This test needs an idle machine: its split aborts if it pauses writes for over 4 s. `.ci/release kafka` runs it.
 kafka_fault_test=test_faults.py

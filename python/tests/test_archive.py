@@ -163,6 +163,7 @@ def test_a_destination_changes_only_with_its_table_or_on_request(nodes):
     assert [gap.cause for gap in group.history.gaps] == ["adopted"]
 
 
+@pytest.mark.full
 def test_the_log_follows_the_filter_and_the_format(nodes, monkeypatch):
     def logged(log_filter, *arguments):
         monkeypatch.setenv("STOA_LOG", log_filter)
@@ -175,6 +176,7 @@ def test_the_log_follows_the_filter_and_the_format(nodes, monkeypatch):
     assert logged("off", "--group", "p/none@1") == [("ERROR", "stoa_archive", "stoa: p/none@1 has n")]
 
 
+@pytest.mark.full
 def test_a_storage_failure_is_reported_and_loses_nothing(nodes):
     group = nodes.define("failing", {"x": "Int32"}, history=True)
     nodes.archiver("--to", "history", "--interval", "0.2")

@@ -60,6 +60,7 @@ def test_a_write_that_arrives_after_the_time_of_the_comparison_is_no_difference(
     assert (comparison.differences, comparison.changing) == ([], 1)
 
 
+@pytest.mark.full
 def test_each_difference_has_its_cause(client, define):
     group, view = define({"x": "Int32"}, event_time="at", late_horizon="1s", history=True)
     group.delete([3], at=ago(hours=1))

@@ -131,6 +131,7 @@ def test_runs_into_an_offline_only_group_add_rows_without_event_times_once(defin
     assert len(all_rows(table_of(group))) == len(KEYS)
 
 
+@pytest.mark.full
 def test_a_repeat_into_offline_only_aggregates_without_event_times_counts_once(client, define):
     group, _ = define({"x": "Int64"}, aggregates=[TOTAL], **OFFLINE)
     rows = {"id": KEYS, "x": KEYS}

@@ -111,6 +111,7 @@ def await_age(client, group, holds):
     return times[0]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("flags", "options"),
     [

@@ -116,6 +116,7 @@ def test_deletion_vectors_and_column_mapping(define, mapped_tables, table):
         assert list(zip(scanned["id"], scanned[name], strict=True)) == sorted(stored(group, name).items())
 
 
+@full
 @pytest.mark.parametrize("feed", [FEED, pytest.param(None, marks=full)])
 def test_changes_keep_the_newest_row_of_each_key(define, feed):
     group, _ = define(X, event_time="at")
@@ -152,6 +153,7 @@ def test_different_rows_of_a_key_without_an_event_time_are_refused_until_one_is_
     assert stored(group) == {1: 1, 2: 3}
 
 
+@full
 def test_deleting_a_correction_serves_the_row_that_it_tied_with(define):
     group, _ = define(X)
     for rows in ({"id": [1, 2], "x": [1, 3]}, {"id": [1], "x": [2]}):
@@ -162,6 +164,7 @@ def test_deleting_a_correction_serves_the_row_that_it_tied_with(define):
     assert stored(group) == {1: 1, 2: 3}
 
 
+@full
 @pytest.mark.parametrize(
     "cause", ["vacuum", *(pytest.param(one, marks=full) for one in ("cleanup", "recreated", "went back", "replaced"))]
 )
@@ -305,6 +308,7 @@ def test_changes_remove_most_rows_only_once_that_is_accepted(define, online):
     assert group.write("t", changes=True, accept=refused.value.accept).rows_removed == 2
 
 
+@full
 def test_typed_partitions_added_columns_and_an_empty_table(define):
     group, _ = define({"day": "Date", "on": "Bool", "tags": "Json"}, event_time="at")
     rows = {"id": [1], "at": ago(1), "day": [NOW.date()], "on": [True], "unused": [0]}
@@ -335,6 +339,7 @@ def test_unusable_tables_and_options_are_named(define):
         labels("t")
 
 
+@full
 def test_a_backfill_reads_one_version(client, define):
     group, view = define(X, event_time="at", history=True)
     table = put(id=[1, 2, 3], x=[1, 2, 3], at=ago(1, 1, 1))

@@ -145,6 +145,7 @@ def deleted_rows(vector):
     return ~int.from_bytes(base64.b64decode(file["rows"]), "little", signed=True)
 
 
+@pytest.mark.full
 def test_deletion_vectors(rng):
     commit(0, *new_table())
     file, refusals = Path("t/vector.bin").absolute(), 0

@@ -106,6 +106,7 @@ def test_a_deletion_vector_in_the_log(define):
     assert (stored(group), labels("t")["id"]) == ({0: 0, 2: 2}, [0, 2])
 
 
+@full
 def test_widened_columns_have_their_new_type_in_old_files(define):
     extract_tables("features")
     names = ["ratio", "amount", "price", "day", "nested"]
@@ -217,6 +218,7 @@ def test_changes_on_s3_read_each_commit_once_and_concurrently(define, monkeypatc
     assert max(Counter(one.key for one in of_log if one.key.endswith(".json")).values()) == 1
 
 
+@full
 def test_a_log_on_s3_is_listed_from_the_checkpoint_that_is_needed(monkeypatch):
     def versions_and_listings(**job):
         recorder.take()
@@ -275,6 +277,7 @@ def test_invalid_rows_are_named_by_key_with_each_cause_once(client, define):
     assert ".parquet, line 31: key column id" in refusal.value.report.bad[-1].reason
 
 
+@full
 @pytest.mark.parametrize("rows", [2, pytest.param(5000, marks=full)])
 def test_a_report_mentions_erasure_only_if_it_blocks_a_row(client, define, rows):
     key = f"person_{rows}"

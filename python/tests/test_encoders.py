@@ -262,6 +262,7 @@ def test_spark_fits_the_same_constants_and_gives_the_same_matrix(view, training,
     np.testing.assert_array_equal(flattened(rows.select(*encoded.features).collect()), matrix)
 
 
+@pytest.mark.full
 def test_a_fitted_view_works_with_named_sets_statistics_and_comparisons(client, encoded, matrix):
     encoded.training_set(LABELS.assign(budget=BUDGET), time="at", name="encoded")
     saved = client.training_set("enc/encoded")
@@ -414,6 +415,7 @@ def test_roles_links_and_aliases_are_kept(client, view):
     np.testing.assert_allclose(client.view(fitted).get(labels).to_numpy("other_cost_scaled"), expected, rtol=2e-7)
 
 
+@pytest.mark.full
 def test_vocabularies_are_served_up_to_their_limits(client, define):
     group, view = define({"word": "String"}, event_time="at", history=True)
     labels = pd.DataFrame({"id": range(10_001), "at": AT + timedelta(days=1)})

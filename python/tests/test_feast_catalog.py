@@ -168,6 +168,7 @@ def test_boolean_and_timestamp_keys_are_key_columns(project: Project) -> None:
     assert native.get(keys, max_age=0).to_dict() == read(project.stoa, ["days:n"], **keys) == {"n": [1, 2]}
 
 
+@pytest.mark.full
 def test_deletion_and_teardown_leave_no_feature_group(project: Project) -> None:
     rows, fields = source("sales", {"shop_id": [1], "n": [10]}), [Field(name="n", dtype=t.Int64)]
     sales = view("sales", rows, {"n": t.Int64})
@@ -349,6 +350,7 @@ def test_a_later_apply_with_an_earlier_plugin_does_not_hide_the_rows(project: Pr
         project.stoa.apply([visits])
 
 
+@pytest.mark.full
 def test_rows_that_an_earlier_plugin_wrote_are_read_and_written(client: stoa.Client) -> None:
     """Hashed names, serialized Values, packed keys, and a second column for a widened feature."""
     project, more = Project(client, "Old"), {"event_time": "event_timestamp"}

@@ -78,6 +78,7 @@ def awkward_objects() -> list[Any]:
     return [SHOP, REGION, CUSTOMER, *others, *views, FeatureService(name="All", features=views[:3])]
 
 
+@pytest.mark.full
 def test_both_define_the_same_feature_groups(client: stoa.Client) -> None:
     first, second = (Project(client, f"Mall{uuid4().hex[:8]}") for _ in range(2))
     for project in (first, second):

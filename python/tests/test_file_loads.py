@@ -83,6 +83,7 @@ def test_too_many_keys_are_counted_in_full(client, group, capfd):
     assert "10000 rows exceed" in capfd.readouterr().err
 
 
+@pytest.mark.full
 def test_an_offline_only_group_accepts_as_many_deletes_as_any_other(client, define):
     group, _ = define({"x": "Int64"}, history=True, online=False)
     deleted = command(client, "delete", group.name, "id=" + ",".join(map(str, range(4096))), "--json")

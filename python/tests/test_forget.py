@@ -241,6 +241,7 @@ def test_get_does_not_promise_that_an_erasure_ends(cluster):
     eventually(lambda: "or permanently if they were erased" in command(cluster, "get", "p/sending@1", "sender=1"))
 
 
+@pytest.mark.full
 def test_encrypted_backups_are_listed_with_the_key_from_the_environment(cluster, here, monkeypatch):
     cluster.apply(stoa.Project("bank"))
     define(cluster, "savers", Entity("saver", keys={"saver": "Int64"}), project="bank")
@@ -271,6 +272,7 @@ def test_a_new_cluster_gets_the_erasures_of_the_newest_backup_and_keeps_them(clu
         other.stop()
 
 
+@pytest.mark.full
 def test_only_admin_or_the_owner_of_every_project_may_erase(cluster):
     patient = Entity("patient", keys={"patient_id": "String"})
     visit = Entity("ward", keys={"ward": "Int8", "patient_id": "String"})

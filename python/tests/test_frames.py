@@ -152,6 +152,7 @@ def test_an_event_in_the_future_gets_a_hint_about_time_zones(define: Define) -> 
         group.delete([1], at=in_tokyo)
 
 
+@pytest.mark.full
 def test_a_frame_is_written_again_unless_its_write_has_a_name(define: Define) -> None:
     group, view = define({"x": "String"})
     first = pl.DataFrame({"id": [1], "x": ["a"]}).cast({"x": pl.Categorical})
@@ -162,6 +163,7 @@ def test_a_frame_is_written_again_unless_its_write_has_a_name(define: Define) ->
         assert view.get([1]).to_dict() == {"x": [expected]}
 
 
+@pytest.mark.full
 def test_a_client_reads_its_own_deletes(define: Define) -> None:
     group, view = define({"x": "Int8"})
     group.write({"id": range(100), "x": range(100)})
@@ -192,6 +194,7 @@ def test_rows_that_no_read_shows_are_warned_of(define: Define) -> None:
         group.write({"id": [1], "ts": [NOON], "x": [1]})
 
 
+@pytest.mark.full
 def test_an_interrupted_write_goes_on(define: Define) -> None:
     def interrupt(phase: str, rows: int, total: int) -> None:
         assert total == 3000

@@ -107,6 +107,7 @@ def test_a_table_of_format_4_is_read(joiner):
     assert joiner(view, pins_of(table), labels)["total"].to_pylist() == [1, 11]
 
 
+@pytest.mark.full
 def test_retention_does_not_make_a_duplicate_count(orders):
     group, view = orders()
     group.history.backfill(events(0, 0, 1, days=100) + events(2, days=90) + events(3) + events(1))

@@ -87,6 +87,7 @@ def test_writes_of_one_key_and_time_merge_as_in_the_store(joiner):
     assert select(table, 30, 40, joiner.spark)[0] == []
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(1, 8))])
 def test_rows_across_switches_are_those_that_training_sees(seed):
     table, expected = random_table(seed, WITH_LOADS)
@@ -122,6 +123,7 @@ def test_a_table_in_object_storage_is_read(s3):
     assert select(table, 0, 3)[0] == [(1, 1, 1), (2, 1, 7)]
 
 
+@pytest.mark.full
 def test_a_period_is_half_open_in_every_spelling(daily):
     group, _ = daily
     assert column(group, "x") == [1, 2, 3, 4]
@@ -187,6 +189,7 @@ def test_own_rows_as_labels_need_other_names_and_an_earlier_cutoff(client, daily
     assert len(view.training_set(group.history.read(day(9), columns=[]), "at", delay="1s").to_arrow()) == 0
 
 
+@pytest.mark.full
 def test_own_rows_of_a_snapshot_are_known_from_their_source(define):
     group, view = define({"x": "Int8"}, event_time="at", history=True)
     group.history.backfill({"id": range(20), "at": [day(1)] * 20, "x": range(20)})

@@ -47,6 +47,7 @@ def total(table):
         return engine.fetch(f"SELECT sum(f99) FROM {engine.scan(table, table.files, list(WIDE))}")[0][0]
 
 
+@pytest.mark.full
 def test_small_files_take_one_request_each_in_parallel_and_are_deleted_once(recorder, monkeypatch):
     monkeypatch.setattr("stoa.offline._tables.files._now_ms", lambda: int(time.time() - 2 * 86_400) * 1000)
     table = eight_files()
@@ -145,6 +146,7 @@ def test_an_executor_uploads_with_the_encryption_and_checksum_of_its_driver(reco
     assert recorder.take()[0].encryption_key == "key-1"
 
 
+@pytest.mark.full
 def test_a_profile_supplies_the_credentials_and_the_region(recorder, monkeypatch):
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
     monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
@@ -163,6 +165,7 @@ def test_a_profile_supplies_the_credentials_and_the_region(recorder, monkeypatch
     assert Storage(LOCATION).options["AWS_ENDPOINT_URL"] == recorder.endpoint
 
 
+@pytest.mark.full
 def test_a_directory_can_have_url_and_pattern_characters(monkeypatch):
     monkeypatch.setattr("stoa.offline._tables.files._now_ms", lambda: int(time.time() - 2 * 86_400) * 1000)
     name = "R&D #2 (Größe's 10% run=1) [a]?^|*"

@@ -100,6 +100,7 @@ def check(joiner, table, expected, since=0):
         assert joiner(view_of(table), pins_of(table), labels, as_served)["x"].to_pylist() == values[since * len(KEYS) :]
 
 
+@pytest.mark.full
 def test_labels_take_the_rows_of_their_period(joiner):
     check(joiner, *random_table(0))
 
@@ -115,10 +116,12 @@ def test_retention_changes_no_later_label():
         check(Joiner(None), table, expected, since=END - 15)
 
 
+@pytest.mark.full
 def test_labels_take_the_rows_of_their_era(joiner):
     check(joiner, *random_table(0, WITH_LOADS, 5))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.full) for seed in range(2, 20))])
 def test_replacements_and_rollbacks_agree_with_the_model_before_and_after_retention(seed):
     table, expected = random_table(seed, WITH_LOADS, 5)

@@ -23,6 +23,7 @@ def problems(client, group):
     return [f"{one['check']}: {one['cause']}" for one in json.loads(output)["problems"]]
 
 
+@pytest.mark.full
 def test_the_problem_lasts_until_the_rows_are_completed_or_deleted(client, define):
     group, _ = define(FEATURES, checks=[HAS_BRAND])
     group.write({"id": [1], "brand": ["a"]})

@@ -166,6 +166,7 @@ def test_a_frame_is_accepted_by_its_definition(client):
     assert (rows["unsigned"][0], rows["huge"][0], rows["holes"][0]) == (2**64 - 1, str(2**70), "[1, null]")
 
 
+@pytest.mark.full
 def test_every_form_of_input_gives_the_same_definition():
     table = pa.table({"id": [1, 2], "ts": [NOON] * 2, "Tags": [["a"], None], "s": [{"a": 1}] * 2, "z": ["07", "8"]})
     table.to_pandas().to_parquet("parts", partition_cols=["z"])
@@ -180,6 +181,7 @@ def test_every_form_of_input_gives_the_same_definition():
             stoa.FeatureGroup.from_frame(form, "g", project="p", keys="s")
 
 
+@pytest.mark.full
 def test_a_spark_schema():
     types = pytest.importorskip("pyspark.sql.types")
     schema = types.StructType().add("id", types.DecimalType(38, 0)).add("at", types.TimestampType())

@@ -209,6 +209,7 @@ def test_features_are_matched_by_the_aliases_of_either_version(version):
     assert train(view, [1]) == {"b": [2], "y": [1]}
 
 
+@pytest.mark.full
 def test_gaps_and_retention_limit_the_new_version_too(version):
     old, (new, view) = create_table("old", definition_of({"x": "Int64"})), version(X)
     append(old, [{"id": 1, "_event_time": 10, "x": 1}])
@@ -224,6 +225,7 @@ def test_gaps_and_retention_limit_the_new_version_too(version):
         train(view, [6])
 
 
+@pytest.mark.full
 def test_what_does_not_fit_is_named_and_adds_nothing(version):
     old = create_table("old", definition_of({"x": "Int64", "tags": "Array<Int64>"}))
     append(old, [{"id": 1, "_event_time": at, "x": x, "tags": [1]} for at, x in ((1, 300), (2, 3))])

@@ -203,6 +203,7 @@ def test_values_arrive_from_every_form(lab, call):
     check_forms(lambda form: getattr(lab, call)(form, given), FORMS, expected)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("names", SAMPLES)
 @pytest.mark.parametrize("call", ["backfill", "labels"])
 def test_values_reach_history_from_every_form(lab, call, names):
@@ -219,16 +220,19 @@ def test_predictions_are_logged_from_every_form(lab):
     assert logged == dict.fromkeys(FORMS, STORED)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("call", ["get", "delete", "buffered_delete"])
 def test_keys_find_their_rows_from_every_form(lab, call):
     check_forms(getattr(lab, call), FORMS, [1, 2, 3] if call == "get" else [None, None, 3])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("names", [pytest.param(FEW_FORMS[1:2], id="few"), pytest.param(FORMS, marks=pytest.mark.full)])
 def test_keys_are_erased_from_every_form(lab, names):
     check_forms(lab.forget, names, [None, None, 3])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("names", SAMPLES)
 def test_outcomes_find_their_requests_from_every_form(lab, names):
     requests, model = new_keys()["user"], f"model{next(_numbers)}"
@@ -245,6 +249,7 @@ def test_outcomes_find_their_requests_from_every_form(lab, names):
     check_forms(clicks, names, [0, 5, 6])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("call", ["write", "buffered_write", "backfill", "inputs", "labels", "predictions"])
 @pytest.mark.parametrize(("name", "items"), [("ids", [7, None, 9]), ("vector", [0.5, None])])
 def test_a_null_item_is_refused_from_every_form(lab, call, name, items):

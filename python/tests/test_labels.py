@@ -268,6 +268,7 @@ def test_an_export_has_the_types_of_to_pandas(here, monkeypatch):
         assert int(exported["order"][0]) == int(exported["f0"][0]) == BIG
 
 
+@pytest.mark.full
 def test_categoricals_keep_their_values_when_exported_and_saved(client, define):
     group, view = define({"x": "Int64"}, event_time="t", history=True)
     group.write({"id": [1], "t": ["2024-01-01"], "x": [1]})

@@ -77,6 +77,7 @@ def test_a_reader_may_log_but_not_delete_and_others_may_not_log(cluster):
     assert readable(cluster, shop.log) == ["allowed"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_logging", [True, pytest.param(False, marks=pytest.mark.full)])
 def test_the_project_of_a_personal_feature_decides_who_reads_its_columns(cluster, is_logging):
     name = f"ads{int(is_logging)}"

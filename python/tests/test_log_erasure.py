@@ -129,6 +129,7 @@ def test_readers_leave_out_pending_rows_and_the_erasure_waits_for_dropped_logs(c
     assert [stored(table) for table in tables] == [["half"]] * 2
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("how", ["command", "sweep"])
 def test_an_entity_that_only_shares_the_key_name_needs_a_decision(cluster, how):
     owner, pet = (Entity(f"{how}_{name}", keys={how: "Int64"}) for name in ("owner", "pet"))

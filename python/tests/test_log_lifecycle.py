@@ -37,6 +37,7 @@ def follow(client, message):
     command(client, *shlex.split(re.search("`stoa (.*?)`", str(message))[1]))
 
 
+@pytest.mark.full
 def test_a_changed_view_does_not_continue_the_log_of_a_dropped_one(new_shop, client):
     shop = new_shop()
     shop.serve([REQUEST])
@@ -58,6 +59,7 @@ def test_a_changed_view_does_not_continue_the_log_of_a_dropped_one(new_shop, cli
     assert stored(table) == ["a"]
 
 
+@pytest.mark.full
 def test_an_identical_view_continues_the_log_while_the_node_remembers_the_dropped_one(new_shop, client):
     shop = new_shop()
     shop.serve([REQUEST])
@@ -95,6 +97,7 @@ def test_a_restore_does_not_put_another_view_over_a_log(new_shop, client):
     assert "2 * price" not in command(client, "describe", shop.view.name)
 
 
+@pytest.mark.full
 def test_commands_name_a_log_and_say_what_a_drop_does_to_it(new_shop, client):
     shop, dry_run = new_shop(), ["drop", "group", "--dry-run"]
     shop.serve([REQUEST])
@@ -110,6 +113,7 @@ def test_commands_name_a_log_and_say_what_a_drop_does_to_it(new_shop, client):
     assert readable(client, shop.log) == ["a"]
 
 
+@pytest.mark.full
 def test_counts_that_include_resent_rows_say_so(new_shop, client):
     shop, at = new_shop(), ago(minutes=1)
     for _ in range(2):

@@ -30,6 +30,7 @@ from training_support import to_spark
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.full
 def test_logged_rows_have_their_types_and_statuses_also_after_the_view_is_dropped(new_shop, client):
     shop = new_shop()
     shop.items.write({"item": [2], "stock": [None]})
@@ -91,6 +92,7 @@ def test_each_row_takes_its_first_outcome_in_the_window(new_shop, keys):
     assert (report.open, report.with_outcome) == (len(logged) - len(closed), sum(paid(one) != -1 for one in closed))
 
 
+@pytest.mark.full
 def test_outcomes_come_from_files_and_history_and_mistakes_are_named(new_shop, client, tmp_path):
     shop = new_shop()
     shop.serve([("007", [1, 2], {"budget": 5.0})])
@@ -132,6 +134,7 @@ def test_outcomes_come_from_files_and_history_and_mistakes_are_named(new_shop, c
         assert log.training_set([], "at").to_arrow()["at"].null_count == 2
 
 
+@pytest.mark.full
 def test_a_named_set_keeps_its_rows_fits_encoders_and_labels_another_version(new_shop, client, monkeypatch):
     shop = new_shop()
     answers = shop.serve([(f"r{at}", [at, at + 1], {"budget": 10.0 * at}) for at in range(3)])
@@ -159,6 +162,7 @@ def test_a_named_set_keeps_its_rows_fits_encoders_and_labels_another_version(new
         client.training_set(training.name)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("source", ["log", "history"])
 def test_a_fit_leaves_out_the_rows_that_were_erased_since_the_set_was_saved(new_shop, client, source):
     shop, erased = new_shop(), 9000 + len(source)
@@ -180,6 +184,7 @@ def test_a_fit_leaves_out_the_rows_that_were_erased_since_the_set_was_saved(new_
     assert "coalesce(budget, 3.0)" in fitted.on_demand[-1].expression
 
 
+@pytest.mark.full
 def test_a_fit_leaves_out_an_erased_row_that_the_checksum_misses(client, define):
     """The row counts 1 in the checksum, and so does its absence."""
     count = stoa.Aggregate("n", "count", window="lifetime")
@@ -204,6 +209,7 @@ def test_a_fitted_version_keeps_the_owner_and_a_second_fit_is_told_to_choose_ano
     client.apply(shop.view.fit(training, [StandardScale("price")], version=3))
 
 
+@pytest.mark.full
 def test_skew_has_its_causes_and_served_rows_have_none(new_shop, client, monkeypatch):
     on_demand = [stoa.OnDemandFeature("left", "budget - price"), stoa.OnDemandFeature("clock", "now()")]
     shop = new_shop(on_demand=on_demand)
@@ -254,6 +260,7 @@ def levels(report):
     return {one["name"]: one["drift"] and one["drift"]["level"] for one in report["features"]}
 
 
+@pytest.mark.full
 def test_drift_covers_inputs_and_on_demand_features_and_is_not_caused_by_popular_keys(new_shop, client):
     shop = new_shop(inputs={"budget": "Float64", "tags": "Array<String>"})
     # The samples have one random row per item. With one budget per item, they do not vary.
@@ -331,6 +338,7 @@ def test_links_aggregates_hidden_features_and_all_types_are_compared(new_shop, c
     assert report["notes"] == ["Features with a hidden key are left out: price, stock."]
 
 
+@pytest.mark.full
 def test_the_profile_of_a_log_keeps_no_input_of_one_request_or_added_key(new_shop, monkeypatch):
     shop, profiles = new_shop(inputs={"address": "String"}, on_demand=[stoa.OnDemandFeature("left", "price")]), []
     profile = statistics.profile

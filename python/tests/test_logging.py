@@ -124,6 +124,7 @@ def test_an_answer_of_several_multi_gets_keeps_its_order(shop):
     assert rows == [(0, 8999, 8999), (1, 1, 1), (2, 2, 2), (3, 4096, 4096)]
 
 
+@pytest.mark.full
 def test_a_request_larger_than_a_batch_keeps_its_values(new_shop):
     titles = [None if item % 7 == 0 else str(item % 10) * (30_000 + item) for item in range(150)]
     doubled = [stoa.OnDemandFeature("doubled", "title || title")]

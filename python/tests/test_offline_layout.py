@@ -57,6 +57,7 @@ def test_the_files_that_released_binaries_look_for_exist():
     assert (PACKAGE / "_visibility.py").exists()
 
 
+@pytest.mark.full
 def test_pickles_that_name_former_modules_load_in_a_new_process():
     classes = [(former, current, name) for former, (current, names) in MOVED.items() for name in names]
     pickles = [f"cstoa.offline.{former}\n{name}\n.".encode() for former, _, name in classes]

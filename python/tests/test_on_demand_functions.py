@@ -161,6 +161,7 @@ def view_over(client, group, features, inputs, expressions):
     return client.view(definition)
 
 
+@pytest.mark.full
 def test_keys_and_arrays_in_reads_and_training_sets(client, define, joiner, monkeypatch):
     now = datetime.now(UTC)
     keys = {"n": "Int16", "s": "String", "b": "Bool", "d": "Date", "t": "Timestamp"}

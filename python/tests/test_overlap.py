@@ -103,6 +103,7 @@ def test_a_frame_is_refused_for_a_copy_but_not_for_late_events(define, here, mor
     assert (trained if more else read)(view) == 7
 
 
+@pytest.mark.full
 def test_a_load_in_parts_is_refused_for_a_copy_unless_it_is_resumed(define):
     group, view = define(FIELDS, aggregates=[COUNT], event_time="at")
 
@@ -163,6 +164,7 @@ def test_a_backfill_that_live_events_have_since_repeated_is_not_refilled(client,
         group.history.undo_backfill(1)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "way", ["inherit", *(pytest.param(one, marks=pytest.mark.full) for one in ("refill", "again"))]
 )
@@ -180,6 +182,7 @@ def test_events_that_were_written_to_two_versions_count_once(counter, way):
     assert counts(view) == (4, 4)
 
 
+@pytest.mark.full
 def test_a_history_without_the_input_of_an_aggregate_is_refused(define):
     old, _ = define({"item": "String"}, aggregates=[COUNT], event_time="at", history=True)
     new, view = define(FIELDS, aggregates=[COUNT, SUM], event_time="at", history=True)

@@ -172,6 +172,7 @@ assert not unprotected, unprotected
 """
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "call",
     [

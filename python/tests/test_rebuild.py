@@ -182,6 +182,7 @@ def test_what_cannot_be_rebuilt_is_refused(client, define):
     assert "history cannot reverse" in command(client, "rollback", group.name, "--to", before.isoformat(), status=1)
 
 
+@pytest.mark.full
 def test_widening_a_field_is_refused_with_a_rebuild_that_works(client, define):
     group, view = define(FIELDS | {"amount": "Float32"}, aggregates=[COUNT], event_time="at", history=True)
     group.write(events(1, 2), name="events")

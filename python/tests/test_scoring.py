@@ -226,6 +226,7 @@ def test_keys_and_inputs_of_all_types_are_those_of_a_read(cluster):
         assert rows.drop_columns(list(kinds)).to_pylist() == expected
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("online", [True, False])
 def test_a_replacing_load_and_its_rollback_change_the_keys(define, online):
     group, view = define({"x": "Int8"}, history=True, online=online)
@@ -270,6 +271,7 @@ def test_gaps_and_retention_are_refused(client):
     assert column(view, "x", str(refused.value).split()[-3]) == [2]
 
 
+@pytest.mark.full
 def test_erased_keys_are_not_listed_at_any_time(cluster):
     _, group = people(cluster, "member")
     view = cluster.view("p/member@1")

@@ -32,6 +32,7 @@ def set_ttl(client, group, **changes):
     return before
 
 
+@pytest.mark.full
 def test_labels_before_a_shorter_ttl_keep_their_values(client, define):
     group, view = define({"x": "Int64"}, event_time="at", ttl="1d", history=True)
     group.write({"id": [1], "at": [OLD], "x": [1]})

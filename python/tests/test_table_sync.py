@@ -110,6 +110,7 @@ def test_a_replacement_reports_that_it_clears_a_column_that_moved_to_another_wri
     assert (stored(group, "y"), len(table_problems(client, group))) == ({1: None}, 1)
 
 
+@full
 @pytest.mark.parametrize(
     ("remedy", "more"),
     [({"replace": True}, {}), pytest.param({}, {}, marks=full), pytest.param({"replace": True}, OFFLINE, marks=full)],
@@ -135,6 +136,7 @@ def test_changes_report_the_deletes_that_merges_have_missed(client, define, reme
     assert (trained(view, 3)[0] if more else stored(group).get(3)) == (None if remedy else 6)
 
 
+@full
 @pytest.mark.parametrize("cause", ["renamed column", pytest.param("older version", marks=full)])
 def test_a_refused_sync_is_a_failed_load(client, define, cause):
     group, _ = define(XY)
@@ -150,6 +152,7 @@ def test_a_refused_sync_is_a_failed_load(client, define, cause):
     assert table_problems(client, group, "load") == []
 
 
+@full
 def test_keys_are_deleted_unless_another_writer_has_values_for_them(client, redefine):
     table = put(id=[1, 2, 3], x=[1, 2, 3])
     redefine({"x": "Int64"}).write("t", changes=True)

@@ -183,6 +183,7 @@ def sync_nights(client, seed, nights, modes):
                     assert {of: served[key][of] for of in expected(key)} == expected(key), (key, where)
 
 
+@pytest.mark.full
 def test_a_few_nights_of_random_changes(client):
     sync_nights(client, 0, 4, ["replace", "changes"])
 

@@ -44,6 +44,7 @@ def table_of(group):
     return Table(Storage(group.history.location))
 
 
+@pytest.mark.full
 def test_as_served_equals_recorded_online_reads(client):
     rng, keys = random.Random(1), list(range(12))
     entity = stoa.Entity("served", keys={"id": "Int64"})

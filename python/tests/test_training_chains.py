@@ -62,6 +62,7 @@ def view(client):
     return open_shop(client, "trained_chains")[-1]
 
 
+@pytest.mark.full
 def test_training_follows_each_link_at_the_time_of_its_label(client, view, monkeypatch):
     training = view.training_set(KEYS | {"t": day(9)}, "t", name="chained")
     assert training.to_arrow().drop_columns([*KEYS, "t"]).to_pydict() == view.get(KEYS).to_dict() == EXPECTED

@@ -9,6 +9,7 @@ import stoa
 from support import command
 
 
+@pytest.mark.full
 def test_the_ca_is_enough_where_the_nodes_allow_it(here: Path) -> None:
     stoa.local("cluster").stop()
     for config in here.glob("cluster/node-*.yaml"):

@@ -111,6 +111,7 @@ def test_cli_drain_and_remove_wait_through_a_pause_and_a_failover(cluster: Clust
     assert_rows(cluster, 4)
 
 
+@pytest.mark.full
 def test_a_node_is_retired_through_its_own_http_api(cluster: Cluster, page: Page) -> None:
     cluster.add(4)
     assert api(cluster, "POST", "/placement/pause") == {"paused": True}
@@ -159,6 +160,7 @@ def test_a_dead_node_blocks_stopping_others_until_it_is_replaced(cluster: Cluste
     assert_rows(cluster, 9)
 
 
+@pytest.mark.full
 def test_replacing_a_node_copes_with_planner_moves(cluster: Cluster) -> None:
     cluster.add(4)
     cluster.add(5)
@@ -171,6 +173,7 @@ def test_replacing_a_node_copes_with_planner_moves(cluster: Cluster) -> None:
     assert_rows(cluster, 4)
 
 
+@pytest.mark.full
 def test_replace_works_during_and_after_an_automatic_rebuild(cluster: Cluster) -> None:
     cluster.kill(3)
     shutil.rmtree(cluster.dir / "node-3")
@@ -195,6 +198,7 @@ def test_a_key_that_revokes_itself_is_rejected_everywhere_on_return(cluster: Clu
     assert {cluster.ask("GET", "/v1/session", key, node).status_code for node in NODES} == {401}
 
 
+@pytest.mark.full
 def test_revocations_name_the_nodes_that_have_not_confirmed(cluster: Cluster, page: Page) -> None:
     for role in ("reader", "writer", "owner"):
         cluster.key("shop", role)

@@ -26,6 +26,7 @@ export const logged = (read: Schemas["ReadRequest"], answer: Schemas["ReadAnswer
 """
 
 
+@pytest.mark.full
 @pytest.mark.skipif(not (MODULES / "openapi-typescript").exists(), reason="needs `npm ci` in tests/http")
 def test_the_example_passes_strict_checks_and_reads(tmp_path: Path) -> None:
     def run(*command: str) -> str:

@@ -185,6 +185,7 @@ def test_the_client_is_formatted_and_copes_with_faulty_mocks(project):
     maven(project, "spotless:check", "test")
 
 
+@pytest.mark.full
 def test_the_client_reads_a_cluster_over_tls_and_outlives_a_node(project, tmp_path):
     with TlsCluster(tmp_path, http="tls: true") as cluster:
         writer, position = fill(cluster)

@@ -8,6 +8,7 @@ import pytest
 
 from kafka_services.downloads import REPOSITORY
 from kafka_services.pipeline import Record, price
+from kafka_services.tools import full
 
 GROUP = {"aggregates": [{"name": "events", "function": "count", "window": "1d"}]}
 
@@ -17,6 +18,7 @@ def counts(pipeline):
     return {product: row["events"] for product, row in pipeline.rows().items()}
 
 
+@full
 def test_a_backup_whose_rows_are_ahead_of_its_checkpoints_restores_exact_counts(pipeline, tmp_path):
     pipeline.create(2, group=GROUP)
     pipeline.send(*(price(number % 3, partition=number % 2) for number in range(30)))

@@ -56,6 +56,7 @@ def random_changes(generator, table, count, partitions):
             table[product] = {"price": value, "text": table[product]["text"] if text == UNCHANGED else text}
 
 
+@full
 @pytest.mark.parametrize("group", [pytest.param({}, marks=full), TIMED], ids=["commit time", "column"])
 def test_order_survives_overlapping_workers_new_partitions_a_rewind_and_a_restore(pipeline, group, tmp_path):
     pipeline.create(2, format="debezium", group=group, features={"price": "Int64", "text": "String"})
@@ -118,6 +119,7 @@ def test_a_rewind_repairs_rows_that_were_ordered_by_time(pipeline):
     assert pipeline.prices() == {1: 0, 3: 7}
 
 
+@full
 def test_a_rewind_fills_a_new_feature_and_brings_back_no_erased_value(pipeline):
     erased, options = 987_654_322, {"format": "debezium", "group": TIMED}
     pipeline.create(**options, features={"price": "Int64"})
@@ -132,6 +134,7 @@ def test_a_rewind_fills_a_new_feature_and_brings_back_no_erased_value(pipeline):
     assert pipeline.rows() == {1: {"price": 3, "text": "old"}, 2: {"price": 3, "text": "new"}, erased: {"price": 3}}
 
 
+@full
 def test_dead_letters_and_truncates_are_replayed_in_their_place(pipeline):
     pipeline.create(2, format="debezium", features={"price": "Int8"})
     pipeline.start()
@@ -170,6 +173,7 @@ def test_an_entity_key_that_is_not_the_primary_key(pipeline):
     assert deliver(pipeline, moved) == {1: 20, 3: 5}
 
 
+@full
 def test_an_older_table_row_does_not_delete_the_newer_one_of_its_key(pipeline):
     pipeline.create(format="debezium", group=TIMED, filter="price > 0")
     pipeline.start()
@@ -194,6 +198,7 @@ def test_an_older_table_row_does_not_delete_the_newer_one_of_its_key(pipeline):
     assert pipeline.prices() == expected | {6: 10}
 
 
+@full
 def test_a_rewind_applies_a_new_filter_and_a_wrong_path_deletes_nothing(pipeline):
     pipeline.create(format="debezium", filter="st = 'a'")
     pipeline.start()

@@ -5,11 +5,13 @@ import os
 import pytest
 
 from kafka_services.pipeline import price
+from kafka_services.tools import full
 
 RANGE = {"name": "price_range", "expression": "price BETWEEN 0 AND 500"}
 CHEAP = {"name": "cheap", "expression": "price < 2", "mostly": 0.9}
 
 
+@full
 def test_a_running_worker_follows_the_checks_and_a_replay_does_too(pipeline):
     pipeline.create()
     pipeline.send(price(1, 1000))

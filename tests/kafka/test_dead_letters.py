@@ -149,6 +149,7 @@ def test_replay_writes_what_a_corrected_definition_can_read_at_its_original_time
     assert {row["_event_time"].timestamp() * 1000 for row in pipeline.dump()} == {PAST_MS}
 
 
+@full
 def test_a_replay_compares_with_later_records_under_the_current_event_time(pipeline):
     def record(product, sent=0, **fields):
         return Record({"product_id": product, "at": PAST_MS, **fields}, timestamp=PAST_MS + 60_000 + sent)

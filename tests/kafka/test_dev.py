@@ -10,11 +10,12 @@ import subprocess
 from cluster import until
 from dev_terminal import dev_terminal
 from kafka_services.downloads import REPOSITORY
-from kafka_services.tools import program
+from kafka_services.tools import full, program
 
 WORKER = "stoa-ingest"
 
 
+@full
 def test_the_worker_is_restarted_and_ends_with_the_cluster(broker, tmp_path):
     stoa, topic, producer = program("STOA_PROGRAM"), "dev_prices", broker.producer()
 

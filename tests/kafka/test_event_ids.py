@@ -3,6 +3,7 @@
 import pytest
 
 from kafka_services.pipeline import Pipeline, Record
+from kafka_services.tools import full
 from test_streams import GROUP, counts, events, source, time_of
 
 
@@ -17,6 +18,7 @@ def test_an_event_that_is_produced_twice_counts_once(pipeline: Pipeline) -> None
     assert "an event ID cannot be null" in pipeline.reasons()[2]
 
 
+@full
 def test_a_replacement_source_may_repeat_only_the_events_whose_ids_are_remembered(pipeline: Pipeline) -> None:
     group = GROUP | {"event_id": {"columns": "stock", "limit": 2}}
     pipeline.create(group=group)

@@ -12,7 +12,7 @@ import pytest
 
 from kafka_services.pipeline import PAST_MS, Record, price
 from kafka_services.serializers import PRICE_SCHEMA, avro_schema, compile_proto, plain_avro
-from kafka_services.tools import program
+from kafka_services.tools import full, program
 
 PAST = datetime.fromtimestamp(PAST_MS // 1000, UTC)
 JSON_SCHEMA = {"$schema": "http://json-schema.org/draft-07/schema#", "title": "Price", "type": "object"}
@@ -50,6 +50,7 @@ def test_an_absent_field_leaves_its_feature_unchanged_and_null_clears_it(pipelin
     assert pipeline.ingest() == {1: {"price": 2, "stock": 1}, 2: {"price": 1, "stock": 2}, 3: {"stock": 1}}
 
 
+@full
 def test_paths_reach_nested_fields_and_the_key_timestamp_and_headers(pipeline):
     pipeline.create(
         features={"price": "Float64", "weight": "Int32", "sent": "Timestamp", "trace": "String", "stock": "Int32"},
@@ -80,6 +81,7 @@ def test_the_record_key_can_be_the_key_of_the_row(pipeline, key_format, key):
     assert pipeline.ingest() == {7: {"price": 1}}
 
 
+@full
 def test_the_newest_event_wins_and_ties_go_to_the_higher_offset_and_partition(pipeline):
     pipeline.create(partitions=2, group={"event_time": "at"})
 
@@ -177,6 +179,7 @@ def test_protobuf_without_a_registry_uses_the_named_message(pipeline, tmp_path):
     assert pipeline.ingest() == {1: {"price": 0, "stock": -1}}
 
 
+@full
 def test_protobuf_message_indexes_select_later_and_nested_messages(pipeline, registry, serialize, tmp_path):
     schema = """
         syntax = "proto3";
@@ -195,6 +198,7 @@ def test_protobuf_message_indexes_select_later_and_nested_messages(pipeline, reg
     assert pipeline.ingest("--schema-registry", registry.url) == {n: {"price": n} for n in kinds}
 
 
+@full
 def test_protobuf_schemas_evolve_and_import_others(pipeline, registry, serialize, tmp_path):
     head = 'syntax = "proto3"; package'
     old = compile_proto(tmp_path, old=f"{head} old; message Price {{ int64 product_id = 1; int32 stock = 2; }}")
@@ -236,6 +240,7 @@ def test_debezium_follows_a_delete_with_a_null_record(pipeline):
     assert pipeline.ingest() == {1: {"price": 10}, 3: {"price": 3}}
 
 
+@full
 def test_debezium_continues_after_a_restart_at_a_delete_or_a_dead_letter(pipeline):
     pipeline.create(format="debezium")
     row, key = {"product_id": 1, "price": 1}, '{"product_id": 1}'
@@ -292,6 +297,7 @@ def test_debezium_in_avro(pipeline, registry, serialize):
     assert pipeline.ingest("--schema-registry", registry.url) == {2: {"price": 2}}
 
 
+@full
 def test_messages_of_the_hopsworks_client(pipeline):
     python = os.path.abspath(program("STOA_TEST_HOPSWORKS_PYTHON"))
     schema = avro_schema(

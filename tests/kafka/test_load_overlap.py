@@ -3,10 +3,12 @@
 from datetime import UTC, datetime, timedelta
 
 from kafka_services.pipeline import Record
+from kafka_services.tools import full
 
 GROUP = {"event_time": "at", "aggregates": [{"name": "events", "function": "count", "window": "1d"}]}
 
 
+@full
 def test_a_file_of_a_period_that_the_source_has_counted_is_refused(pipeline, tmp_path):
     times = [(datetime.now(UTC) - timedelta(hours=hours)).isoformat() for hours in (4, 3, 2, 1)]
 

@@ -13,13 +13,14 @@ from confluent_kafka import TopicPartition
 
 from kafka_services.pipeline import PAST_MS, Pipeline, Record, offsets, price, prices
 from kafka_services.store import Store
-from kafka_services.tools import program
+from kafka_services.tools import full, program
 
 
 def time_text(ms):
     return datetime.fromtimestamp(ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
+@full
 def test_status_shows_workers_and_offsets_and_kafka_has_a_copy(pipeline):
     pipeline.create(partitions=2)
     assert pipeline.status()["state"] == "no_worker"
@@ -69,6 +70,7 @@ def test_offsets_committed_to_kafka_do_not_move_the_source(pipeline):
     assert set(pipeline.ingest()) == {0, 1, 2}
 
 
+@full
 def test_a_source_starts_at_a_time_and_rewinds_to_other_positions(pipeline):
     pipeline.create(partitions=2, start=time_text(PAST_MS + 2000))
     pipeline.send(*(price(n, timestamp=PAST_MS + n * 1000) for n in range(4)), price(9, partition=1, timestamp=PAST_MS))
@@ -180,6 +182,7 @@ def test_a_worker_with_an_api_key_runs_only_the_sources_it_may_write(pipeline, t
         assert other.status()["state"] == "no_worker"
 
 
+@full
 def test_sources_replay_from_the_checkpoints_of_a_backup(pipeline, tmp_path):
     pipeline.create(partitions=2)
     pipeline.send(*prices(range(4), partitions=2))

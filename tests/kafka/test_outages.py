@@ -11,6 +11,7 @@ from kafka_services.tools import full
 SHORT_SESSION = ("-X", "session.timeout.ms=6000", "-X", "heartbeat.interval.ms=500")
 
 
+@full
 def test_a_worker_that_wakes_after_a_rebalance_does_not_undo_newer_records(pipeline):
     products = range(40)
 
@@ -37,6 +38,7 @@ def test_a_worker_that_wakes_after_a_rebalance_does_not_undo_newer_records(pipel
     assert pipeline.prices() == dict.fromkeys(products[1:], 3)
 
 
+@full
 def test_a_stalled_partition_that_moves_away_and_back_continues_at_its_checkpoint(pipeline, proxy, serialize):
     pipeline.create(partitions=2, format="avro")
     options = ("--schema-registry", proxy.url, *SHORT_SESSION)
@@ -70,6 +72,7 @@ def test_a_worker_reconnects_after_metadata_without_brokers(pipeline):
     assert pipeline.prices() == {1: 1, 2: 2}
 
 
+@full
 def test_registry_failures_are_retried_and_never_cached(pipeline, proxy, serialize):
     pipeline.create(format="avro")
     pipeline.send(serialize.price(1))
@@ -95,6 +98,7 @@ def test_a_worker_without_a_registry_does_not_reject_records_that_need_one(pipel
     assert pipeline.ingest("--schema-registry", registry.url) == {1: {"price": 1}}
 
 
+@full
 def test_a_worker_stays_in_its_group_and_in_bounded_memory_while_the_store_is_down(pipeline):
     pipeline.create(partitions=4)
     worker = pipeline.start(*SHORT_SESSION, "-X", "max.poll.interval.ms=6000")
@@ -117,6 +121,7 @@ def test_a_worker_stays_in_its_group_and_in_bounded_memory_while_the_store_is_do
     assert worker.peak_memory_mib() < 256
 
 
+@full
 def test_a_worker_that_starts_while_the_store_is_down_waits_for_it(pipeline):
     pipeline.create()
     pipeline.send(price(1))
@@ -127,6 +132,7 @@ def test_a_worker_that_starts_while_the_store_is_down_waits_for_it(pipeline):
     assert pipeline.prices() == {1: 1}
 
 
+@full
 @pytest.mark.parametrize("fault", [pytest.param("killed", marks=full), "frozen"])
 def test_a_broker_outage_stalls_the_source_until_it_ends(pipeline, fault):
     pipeline.create(partitions=2)
@@ -141,6 +147,7 @@ def test_a_broker_outage_stalls_the_source_until_it_ends(pipeline, fault):
     assert set(pipeline.rows()) == set(range(8))
 
 
+@full
 def test_a_full_memory_quota_stalls_only_its_own_source(pipeline, store, broker, tmp_path):
     def set_quota(mib):
         store.apply(f"{{kind: project, name: {pipeline.project}, quota: {{memory_mib: {mib}}}}}")

@@ -66,6 +66,7 @@ def config(pipeline, text):
     return "--kafka-config", str(file)
 
 
+@full
 @pytest.mark.parametrize("name", PROPERTIES)
 def test_a_worker_reads_and_writes_dead_letters_over_tls(pipeline, name):
     pipeline.create()
@@ -78,6 +79,7 @@ def test_a_worker_reads_and_writes_dead_letters_over_tls(pipeline, name):
     assert PASSWORD not in worker.log() and STORE_PASSWORD not in worker.log()
 
 
+@full
 def test_a_wrong_password_stalls_the_source_with_an_explanation(pipeline):
     pipeline.create()
     options = [*config(pipeline, PROPERTIES["librdkafka-plain"]), "-X", "sasl.password=mistyped"]

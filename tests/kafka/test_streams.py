@@ -33,6 +33,7 @@ def source(pipeline, name, **options):
     return json.dumps({"kind": "source", "format": "json", **names, **options})
 
 
+@full
 def test_sources_share_a_topic_and_a_feature_group_and_rows_share_a_key(pipeline):
     pipeline.create(group=GROUP)
     with pytest.raises(AssertionError, match="only one of its sources"):
@@ -57,6 +58,7 @@ def test_sources_share_a_topic_and_a_feature_group_and_rows_share_a_key(pipeline
     assert counts(pipeline) == {1: 12, 2: 3}
 
 
+@full
 def test_dead_letters_count_once_in_whatever_order_they_become_usable(pipeline):
     pipeline.create(group=GROUP)
     pipeline.broker.create_topic(pipeline.dead_letter_topic, 3)
@@ -97,6 +99,7 @@ def test_history_agrees_with_repeated_replays_of_exploded_records(pipeline, tmp_
             archiver.terminate()
 
 
+@full
 def test_a_record_that_is_read_again_counts_either_directly_or_by_replay(pipeline):
     pipeline.create(group=GROUP)
     pipeline.send({"product_id": 1}, {"id": 2}, {"product_id": 3, "id": 3})
@@ -111,6 +114,7 @@ def test_a_record_that_is_read_again_counts_either_directly_or_by_replay(pipelin
         assert counts(pipeline) == {1: 1, 2: 1, 3: 1}
 
 
+@full
 @pytest.mark.parametrize("remedy", ["rewind", "force"])
 def test_a_replacement_that_repeats_a_period_stops(pipeline, remedy):
     pipeline.create(group=GROUP)
@@ -129,6 +133,7 @@ def test_a_replacement_that_repeats_a_period_stops(pipeline, remedy):
     assert counts(pipeline) == dict.fromkeys([0, 1], 3 if remedy == "rewind" else 5)
 
 
+@full
 @pytest.mark.parametrize("records", [pytest.param(2, marks=full), 8])
 def test_a_new_source_does_not_skip_the_records_of_a_recreated_topic(pipeline, records):
     pipeline.create(group=GROUP)

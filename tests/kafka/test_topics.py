@@ -6,6 +6,7 @@ import re
 import pytest
 
 from kafka_services.pipeline import PAST_MS, WAIT_S, Record, offsets, price, prices
+from kafka_services.tools import full
 
 
 def transactional(pipeline):
@@ -28,6 +29,7 @@ def test_all_compression_codecs(pipeline):
     assert pipeline.ingest() == {product: {"price": product} for product in range(500)}
 
 
+@full
 def test_aborted_transactions_leave_holes_that_are_skipped(pipeline):
     pipeline.create()
     producer = transactional(pipeline)
@@ -67,6 +69,7 @@ def test_the_checkpoint_does_not_pass_an_open_transaction(pipeline):
     assert set(pipeline.ingest()) == {1, 2, 3}
 
 
+@full
 def test_compaction_of_the_checkpointed_record_does_not_stop_the_source(pipeline):
     config = {"cleanup.policy": "compact", "segment.ms": "1", "min.cleanable.dirty.ratio": "0"}
     pipeline.broker.create_topic(pipeline.topic, config=config)
@@ -86,6 +89,7 @@ def test_compaction_of_the_checkpointed_record_does_not_stop_the_source(pipeline
     assert pipeline.prices() == {1: 1, 2: 20, 3: 30, 9: 9}
 
 
+@full
 @pytest.mark.parametrize("start", ["earliest", "latest"])
 def test_partitions_that_are_added_later_are_read_from_their_beginning(pipeline, start):
     pipeline.create(start=start)
@@ -97,6 +101,7 @@ def test_partitions_that_are_added_later_are_read_from_their_beginning(pipeline,
     assert set(pipeline.rows()) == set(range(9))
 
 
+@full
 def test_records_larger_than_the_default_limit_are_read(pipeline):
     pipeline.broker.create_topic(pipeline.topic, config={"max.message.bytes": "9000000"})
     pipeline.define(features={"text": "String"})
@@ -116,6 +121,7 @@ def test_a_single_record_on_an_idle_topic_is_written(pipeline):
         pipeline.wait("the row", lambda product=product: product in pipeline.rows())
 
 
+@full
 def test_a_missing_topic_stalls_the_source_until_it_is_created(pipeline):
     pipeline.define()
     pipeline.start()
@@ -128,6 +134,7 @@ def test_a_missing_topic_stalls_the_source_until_it_is_created(pipeline):
     assert pipeline.prices() == {1: 1}
 
 
+@full
 def test_offsets_lost_to_retention_stop_the_source_until_it_is_rewound(pipeline):
     pipeline.create()
     pipeline.send(*prices([0, 1]))
@@ -144,6 +151,7 @@ def test_offsets_lost_to_retention_stop_the_source_until_it_is_rewound(pipeline)
     assert set(pipeline.rows()) == {0, 1, 3, 4}
 
 
+@full
 @pytest.mark.parametrize("start", ["latest", "2020-01-01T00:00:00Z"])
 def test_a_source_of_aggregates_continues_after_retention_without_records_from_before_its_start(pipeline, start):
     def send(partition, *products, **more):
@@ -179,6 +187,7 @@ def test_retention_up_to_the_checkpoint_loses_nothing(pipeline):
     assert set(pipeline.ingest()) == {1, 2}
 
 
+@full
 @pytest.mark.parametrize(("worker", "records"), [("stopped", 2), ("stopped", 9), ("frozen", 9), ("running", 9)])
 def test_a_recreated_topic_stops_the_source_until_it_is_rewound(pipeline, worker, records):
     def recreate():

@@ -9,6 +9,7 @@ import pytest
 from kafka_services.downloads import REPOSITORY
 from kafka_services.pipeline import price
 from kafka_services.serializers import avro_schema
+from kafka_services.tools import full
 
 COUNT = {"name": "events", "function": "count", "window": "1d"}
 
@@ -17,6 +18,7 @@ def dry_run(pipeline):
     return pipeline.store.stoa("ingest", "--brokers", pipeline.broker.address, "--source", pipeline.source, "--dry-run")
 
 
+@full
 def test_the_example_of_the_guide_counts_each_line_item_once(pipeline):
     guide = (REPOSITORY / "docs/guides/kafka-transforms.md").read_text()
     source, record = re.findall(r"```\w+\n(.*?)```", guide, re.DOTALL)
@@ -53,6 +55,7 @@ def test_a_type_of_a_registry_topic_counts_without_any_feature(pipeline, seriali
     assert pipeline.ingest("--schema-registry", registry.url) == {1: {"events": 2}}
 
 
+@full
 def test_a_running_worker_follows_options_and_warns_of_a_renamed_field(pipeline):
     def warns(text):
         return pipeline.status(text, lambda status: text in " ".join(status["warnings"]))

@@ -33,6 +33,7 @@ def expect(cluster: Cluster, code: int) -> dict[str, Any]:
     return dict(json.loads(result.output))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("change", "notices"),
     [({"limit": 10}, []), pytest.param({"limit": 3, "horizon": "1m"}, ["horizon"], marks=pytest.mark.full)],

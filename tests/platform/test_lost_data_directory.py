@@ -50,6 +50,7 @@ def empty(cluster, node):
         shutil.rmtree(path) if path.is_dir() else path.unlink()
 
 
+@pytest.mark.full
 def test_a_moved_directory_counts_toward_no_quorum_until_it_is_put_back(shop):
     data, moved = shop.dir / "node-3", shop.dir / "moved"
     shop.kill(1)

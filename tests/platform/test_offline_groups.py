@@ -54,6 +54,7 @@ def follow_remedy(cluster: Cluster, name: str = NAME) -> None:
     cluster.must(*command.split())
 
 
+@pytest.mark.full
 def test_writes_go_to_history_and_everything_online_is_refused(cluster: Cluster) -> None:
     cluster.apply(project("shop"), CUSTOMER, *table(NAME, **OFFLINE))
     cluster.archiver()
@@ -335,6 +336,7 @@ def test_reads_resume_only_with_every_row_whichever_table_a_refill_names(cluster
     cluster.reads(NAME, {1: 10, 2: 20})
 
 
+@pytest.mark.full
 def test_a_replacement_that_lacks_a_feature_with_values_is_refused(cluster: Cluster) -> None:
     features = [{"name": name, "type": "Int64"} for name in ("n", "visits", "unused")]
     cluster.apply(project("shop"), CUSTOMER, *table("shop/wide", features=features, history=True, online=False))

@@ -86,6 +86,7 @@ def go_online(cluster: Cluster, name: str, **fields: Any) -> list[str]:
     return str(re.findall("`stoa (.*?)`", str(refusal))[0]).split()
 
 
+@pytest.mark.full
 def test_rows_of_every_writer_survive_a_crash_and_take_no_memory(cluster: Cluster) -> None:
     cluster.apply(project("shop"), CUSTOMER, *table(NAME, **OFFLINE))
     cluster.write(NAME, {1: 10, 3: 30}, 60)

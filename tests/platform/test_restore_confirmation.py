@@ -201,6 +201,7 @@ def test_a_confirmation_covers_neither_an_older_gap_nor_a_later_one(cluster, bac
     assert cluster.read(BUYS, [1]) == [[1, 1]]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("cluster_id", ["same", pytest.param("other", marks=pytest.mark.full)])
 def test_health_fails_until_a_takeover_is_decided_and_has_refilled(cluster, backups, cluster_id):
     def change():

@@ -80,6 +80,7 @@ def examples(page: Page, cluster: Cluster, language: str) -> Iterator[tuple[str,
     yield code.inner_text(), env, ["score 7 present", *(f"has_{name} true present" for name in INPUTS)]
 
 
+@pytest.mark.full
 def test_python_code_reads_with_every_type_of_key_and_input(page: Page, cluster: Cluster) -> None:
     python = os.environ.get("STOA_PYTHON", REPOSITORY / "target/wheel-check/bin/python")
     if not os.path.exists(python) or subprocess.call([python, "-c", "import stoa"]):
