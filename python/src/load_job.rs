@@ -92,6 +92,15 @@ impl LoadJob {
         self.job.as_ref().is_none_or(|(job, _)| job.needs_rows())
     }
 
+    fn has_other_load_since(&self, py: Python<'_>, before_start_us: u64) -> PyResult<bool> {
+        let Some((job, _)) = &*self.job else { return Ok(false) };
+        self.group
+            .get()
+            .engine
+            .wait(py, job.has_other_load_since(Duration::from_micros(before_start_us)))?
+            .map_err(of_load)
+    }
+
     /// Checks that a replacement fits. Returns its row counts in a dry run.
     fn accept(&mut self, py: Python<'_>, parts: Vec<Measured>) -> PyResult<Option<ReplacedRows>> {
         let (Group { group, engine, .. }, mut stats) = (self.group.get(), InputStats::default());

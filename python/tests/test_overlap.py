@@ -2,6 +2,7 @@
 
 import pickle
 import re
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 import pyarrow as pa
@@ -103,6 +104,15 @@ def test_a_frame_is_refused_for_a_copy_but_not_for_late_events(define, here, mor
     assert (trained if more else read)(view) == 7
 
 
+def test_of_copies_that_are_loaded_at_once_only_one_counts(define, here):
+    group, view = define(FIELDS, aggregates=[COUNT], event_time="at")
+    copies = [export(f"monday ({number}).parquet", events(5, 4)) for number in range(3)]
+    with ThreadPoolExecutor(4) as threads:
+        loads = [threads.submit(group.write, name) for name in (*copies, export("other.parquet", events(5, key=2)))]
+    assert sorted(type(load.exception()).__name__ for load in loads) == ["NoneType"] * 2 + ["Unaccepted"] * 2
+    assert read(view) == 2
+
+
 @pytest.mark.full
 def test_a_load_in_parts_is_refused_for_a_copy_unless_it_is_resumed(define):
     group, view = define(FIELDS, aggregates=[COUNT], event_time="at")
@@ -143,14 +153,18 @@ def test_a_backfill_of_a_period_with_live_events_is_refused(counter):
 
 
 @pytest.mark.full
-def test_a_backfill_that_live_events_have_since_repeated_is_not_refilled(client, counter):
+def test_a_backfill_that_live_events_have_since_repeated_is_not_refilled(client, counter, tmp_path):
     (group, view), rows = counter(), events(4, 3, 2)
     group.history.backfill(rows)
     group.write(events(3, 2, 1), name="live")
-    for build in (lambda: trained(view), view.scoring_set):
+    for build in (lambda: trained(view), view.scoring_set, group.history.read):
         with pytest.raises(Unaccepted, match=r"2 backfilled events .* probably count twice.*count-twice"):
             build()
     assert (read(view), trained(view, accept="count-twice")) == (3, 6)
+    assert group.history.read(accept="count-twice").report.rows == 6
+    export = "history", "read", group.name, f"--output={tmp_path / 'events.parquet'}"
+    assert "--accept count-twice" in run(client, *export).stderr
+    command(client, *export, "--accept=count-twice")
     for target, location in ((counter()[0], group.history.location), (group, None)):
         with pytest.raises(Conflict, match="could count twice") as refusal:
             target.history.refill(location)
@@ -180,6 +194,18 @@ def test_events_that_were_written_to_two_versions_count_once(counter, way):
     copy(old.history.location, before=re.search(r'before="(.*?)"', str(refusal.value))[1])
     new.history.refill()
     assert counts(view) == (4, 4)
+
+
+@pytest.mark.full
+def test_a_refill_into_a_version_without_history_is_checked_against_its_rows(counter, define):
+    (old, _), (new, view) = counter(), define(FIELDS, aggregates=[COUNT], event_time="at")
+    old.write(events(4, 3, 2), name="live")
+    new.write(events(3, 2), name="live")
+    with pytest.raises(Conflict, match="1 keys .* could count twice"):
+        new.history.refill(old.history.location)
+    for _ in range(2):
+        new.history.refill(old.history.location, before=events(3.5)[0]["at"])
+    assert read(view) == 3
 
 
 @pytest.mark.full

@@ -13,6 +13,7 @@ import pytest
 import stoa
 from offline_support import all_rows
 from spark_faults import fail_part_1, inject, retries_and_twins, split_into_parts_of
+from stoa._load_job import LoadJob
 from stoa.offline._tables.storage import Storage
 from stoa.offline._tables.table import Table
 from support import command
@@ -116,6 +117,22 @@ def test_different_rows_of_a_key_are_refused_without_an_event_time(define, frame
     group.write(frame(1000, "id % 100 AS id", "IF(id = 7, 99999, id % 100) AS x"), on_bad="skip")
     assert stored(group) == {key: key for key in range(100)}
     assert len(set(stored(group, "_event_time").values())) == 1
+
+
+def test_events_that_another_load_writes_after_the_check_are_refused(define, frame, monkeypatch):
+    group, _ = define({"x": "Int64"}, event_time="at", aggregates=[stoa.Aggregate("events", "count", window="1d")])
+    rows = frame(2000, "id % 50 AS id", "id AS x", f"timestamp_seconds({int(time.time())}) AS at")
+
+    def after_another_load(*arguments, **options):
+        group.write(rows.toArrow())
+        return LoadJob(*arguments, **options)
+
+    with monkeypatch.context() as patch, pytest.raises(stoa.Unaccepted, match="would count twice"):
+        patch.setattr("stoa._spark.load.LoadJob", after_another_load)
+        group.write(rows)
+    with pytest.raises(stoa.Unaccepted, match="would count twice"):
+        group.write(rows, dry_run=True)
+    assert stored(group, "events") == dict.fromkeys(range(50), 40)
 
 
 def test_events_count_once_under_retried_tasks_and_repeated_jobs(define, frame, monkeypatch):

@@ -124,6 +124,7 @@ REGRESSIONS = {
         "history loads",
         f"load_at_once:{GROUP}:named load_at_once:{GROUP}:unnamed replace_during_load:{GROUP} train:{GROUP}",
     ),
+    "copies_of_events": ("loads mirrors", "load_copies_of_events:crm load_copies_of_events:shop"),
     "open_client_after_a_rebuild": ("rebuilds", "rebuild:home:reapply churn_catalog"),
     "history_after_reverted_volumes": (
         "history volumes",

@@ -9,7 +9,7 @@ use stoa_protocol::loads::LoadOutcome;
 use stoa_protocol::text::timestamp;
 
 use super::details::{self, EventDigests};
-use super::job::RECORD_LIMIT;
+use super::job::{failed, unless_forbidden};
 use super::overlap::{hash_of, refuse};
 use super::reading::run_blocking;
 use super::repeat::{generations_of, replaced_since};
@@ -95,8 +95,7 @@ fn find_shared_event(sources: &[Arc<SourceFile>]) -> Result<Option<(usize, usize
 /// Refuses an input that a recorded load has written under another name.
 async fn check_records<T: Transport>(inputs: &[&OpenLoad<T>], accepted: Accepted) -> Result<(), LoadFailure> {
     let (client, group) = (inputs[0].group.client(), inputs[0].group());
-    let loads = stoa_env::timeout(RECORD_LIMIT, client.loads(&group.full_name())).await;
-    let loads = loads.ok().and_then(Result::ok).unwrap_or_default().loads;
+    let loads = unless_forbidden(client.loads(&group.full_name()).await).map_err(failed(group))?.loads;
     let found = loads.into_iter().filter(|load| load.outcome == LoadOutcome::Finished).find_map(|load| {
         let digests = details::get(&load, details::EVENT_DIGESTS)?.all;
         let copy = inputs.iter().find(|input| digests.contains(&input.events_digest()) && has_rows(input.source()))?;

@@ -24,6 +24,8 @@ pub(super) const IS_SMALL: Tag<bool> = Tag::new(7);
 pub(super) const SESSION_CLAIM: Tag<Claim> = Tag::new(8);
 /// For a load into aggregates without event IDs: hashes of its last inputs and of how they were read, without names.
 pub(super) const EVENT_DIGESTS: Tag<EventDigests> = Tag::new(9);
+/// For a load into aggregates without event IDs: its flag in the mutual exclusion of such loads.
+pub(super) const WANTS_EXCLUSION: Tag<bool> = Tag::new(10);
 /// For a load that skips invalid rows: the fingerprint of the checks that reject rows.
 pub(super) const ROW_FILTER: Tag<u64> = Tag::new(89);
 

@@ -13,6 +13,7 @@ use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
 use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, FeatureGroup, Wire};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::agreement::is_forbidden;
 use super::concurrent_loads::{ReplacementStart, check_not_replaced};
 use super::data_age::DataAge;
 use super::eviction::log_ends;
@@ -85,6 +86,8 @@ pub struct Job<T: Transport> {
     pub(super) data_age: Option<DataAge>,
     /// Whether its rows come from history.
     pub(super) is_rollback: bool,
+    /// Whether no other load may write between its overlap check and its end.
+    pub(super) is_exclusive: bool,
     /// The earliest start of its sessions, or `i64::MAX` before it has one.
     pub(super) first_session_us: AtomicI64,
     /// For a load that applies once, the result of [`finished_run`].
@@ -92,7 +95,8 @@ pub struct Job<T: Transport> {
 }
 
 impl<T: Transport> Job<T> {
-    /// Records the load and, for a replacement, stages a generation. `content` is a digest of the input.
+    /// Records the load and, for a replacement, stages a generation. `content` is a digest of the input. A load into
+    /// aggregates without event IDs waits for other such loads.
     ///
     /// # Errors
     /// If a replacement cannot start, or the request has a time although the rows have their own.
@@ -129,6 +133,11 @@ impl<T: Transport> Job<T> {
         if row_filter != 0 {
             details::set(&mut load, details::ROW_FILTER, &row_filter);
         }
+        let is_exclusive =
+            options.checks_overlap(group.definition()) && !group.definition().has_event_id() && !options.is_small;
+        if is_exclusive {
+            details::set(&mut load, details::WANTS_EXCLUSION, &true);
+        }
         let record = client.begin_load(load).await;
         let mut job = Self {
             group: group.clone(),
@@ -146,6 +155,7 @@ impl<T: Transport> Job<T> {
             replacement: None,
             data_age: None,
             is_rollback: options.as_of_us.is_some(),
+            is_exclusive,
             first_session_us: i64::MAX.into(),
             finished: None,
         };
@@ -162,6 +172,13 @@ impl<T: Transport> Job<T> {
             job.record.update(|load| load.generation = job.target().definition().id);
         } else if job.once().is_some() {
             job.finished = finished_run(group, identity).await;
+        }
+        if is_exclusive
+            && job.needs_rows()
+            && let Err(failure) = Box::pin(job.exclude_other_loads()).await
+        {
+            job.record.update(|load| details::set(load, details::WROTE_NOTHING, &true));
+            return Err(job.fail(&LoadReport::default(), failure).await);
         }
         if !options.replace && job.needs_rows() {
             let wait = Box::pin(await_leader_clocks(group, job.record_id()));
@@ -389,6 +406,11 @@ pub(super) fn failed(group: &FeatureGroup) -> impl Fn(AdminError) -> LoadFailure
         };
         LoadFailure::Group(WriteError::Group { group: format!("a generation of {}", group.full_name()), error })
     }
+}
+
+/// Ignores a missing permission, which the write reports.
+pub(super) fn unless_forbidden<V: Default>(result: Result<V, AdminError>) -> Result<V, AdminError> {
+    result.or_else(|error| if is_forbidden(&error) { Ok(V::default()) } else { Err(error) })
 }
 
 /// Waits until every partition leader's clock has passed the start of a record. `None` if that cannot be confirmed.

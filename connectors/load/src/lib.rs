@@ -27,6 +27,7 @@ mod data_age;
 pub mod details;
 mod estimate;
 mod eviction;
+mod exclusion;
 mod frames;
 mod identity;
 mod input_stats;

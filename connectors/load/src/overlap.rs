@@ -21,7 +21,7 @@ use stoa_protocol::{ErrorBody, ErrorClass, ErrorCode, FeatureGroup};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::consequences::consequence;
-use super::job::RECORD_LIMIT;
+use super::job::{failed, unless_forbidden};
 use super::reading::{Item, read_on_a_thread, run_blocking};
 use super::run::{check_chunks, partitions_of, read_batches};
 use super::session_writer::BATCH_DEADLINE;
@@ -92,7 +92,7 @@ impl<T: Transport> OverlapCheck<'_, T> {
             _ => None,
         });
         let (within, later): (BTreeMap<_, _>, BTreeMap<_, _>) = rows.partition(|(_, newest_us)| *newest_us <= last_us);
-        let source = if within.is_empty() && later.is_empty() { None } else { self.kafka_source().await };
+        let source = if within.is_empty() && later.is_empty() { None } else { self.kafka_source().await? };
         let Some(&until_us) = within.values().max() else {
             return Ok(source.map(|name| {
                 format!("without an event_id, any of these events that source {name} has read count twice")
@@ -116,13 +116,15 @@ impl<T: Transport> OverlapCheck<'_, T> {
     }
 
     /// The name of a source that has written to the feature group.
-    async fn kafka_source(&self) -> Option<String> {
+    async fn kafka_source(&self) -> Result<Option<String>, LoadFailure> {
         if self.shape == Shape::Live {
-            return None;
+            return Ok(None);
         }
-        let sources = self.group.client().sources(None, RECORD_LIMIT).await.ok()?.sources;
-        let id = self.group.definition().id;
-        sources.iter().find(|of| of.group == id && !of.partitions.is_empty()).map(|of| of.definition.full_name())
+        let (client, group) = (self.group.client(), self.group.definition());
+        let listed = client.sources(None, BATCH_DEADLINE).await.map(|answer| answer.sources);
+        let sources = unless_forbidden(listed).map_err(failed(group))?;
+        let writer = sources.iter().find(|source| source.group == group.id && !source.partitions.is_empty());
+        Ok(writer.map(|source| source.definition.full_name()))
     }
 
     /// Whether the input has the newest event of one of these keys, with the same time and values.

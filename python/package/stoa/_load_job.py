@@ -124,6 +124,8 @@ class LoadJob:
         self._job = _native.LoadJob(native, _arguments(options), input, content, as_of_us, prepared_for_us)
         try:
             ticket, load_time_us, self._is_resumed = self._job.ticket()
+            self.follows_other_load = bool(started) and self._job.has_other_load_since(prepared_for_us)
+            """Whether a search for overlaps since `started` may have missed the events of another load."""
         except BaseException as error:
             self.__exit__(type(error), error, None)
             raise

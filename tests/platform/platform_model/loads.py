@@ -7,12 +7,15 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import datetime
 
+import documents
+from consequences import acceptance_in
 from documents import Document
 from node_processes import stop
 from recovery_cluster import Result
+from waiting import poll, until
 
 from . import checks
-from .model import GROUPS, KEYS, LATE, STREAMED, Event, Group, Model, now
+from .model import GROUPS, KEYS, LATE, PROJECTS, STREAMED, Event, Group, Model, now
 from .registry import action
 from .usage import KEY_SETS, has_long_ttl
 from .violation import Invariant, Violation
@@ -74,6 +77,32 @@ def load_at_once(world: World, group: str, naming: str) -> None:
     if naming == "named" and len({report["began"] for report in reports if report["rows_written"]}) > 1:
         raise Violation(Invariant.COPIES, f"concurrent runs wrote a load twice: {world.transcript[-3:]}")
     world.model.add(group, events)
+
+
+@action(PROJECTS, theme="loads")
+def load_copies_of_events(world: World, project: str) -> None:
+    """Without event IDs, only one of several copies counts, until a second one is accepted."""
+    group, key, owner_key = f"{project}/visits", max(KEYS) + 1, world.owner_keys[project]
+    cluster = world.owner(group)
+
+    def check_count(count: int) -> None:
+        expected = [[count, count]]
+        got = poll(lambda: cluster.read(group, [key], key=owner_key), lambda got: got == expected, world.patience)
+        if got != expected:
+            raise Violation(Invariant.SERVED, f"{group} = {got}, expected {expected}: {world.transcript}")
+
+    world.home.apply(*documents.table(group, aggregates=documents.SUMS))
+    until(lambda: cluster.run("loads", f"{group}@1"), lambda result: result.code == 0, world.patience)
+    rows = [{"customer_id": key, "at": now().isoformat(), "n": 1}]
+    commands = [_load_rows(world, group, rows, f"visits-{copy}.csv") for copy in range(3)]
+    results = _run_at_once(world, group, commands)
+    check_count(1)
+    command, option = next(
+        (one, acceptance_in(of.output)) for one, of in zip(commands, results, strict=True) if of.code
+    )
+    world.must(cluster, *command, option)
+    check_count(2)
+    world.apply()
 
 
 @action(GROUPS, theme="loads", when=can_replace)

@@ -157,7 +157,7 @@ def unmirror(world: World, project: str) -> None:
 @action(PROJECTS, theme="moves", weight=2, when=lambda model, project: project in model.mirrored)
 def promote(world: World, project: str) -> None:
     target = other(world.model.owner[project])
-    world.must(world.home, "federation", "promote", project, "--to", target)
+    world.accepting(world.home, "federation", "promote", project, "--to", target)
     world.model.move(project, target)
 
 

@@ -117,13 +117,16 @@ class World:
             raise Refused(self.transcript[-1])
         return output
 
-    def apply(self) -> None:
-        """Makes the catalog match the model, like a deployment from Git."""
-        apply = "apply", "--delete", self.home.definitions(*catalog.definitions(self.model))
-        if (first := self.run(self.home, *apply)).code:
+    def accepting(self, cluster: Cluster, *arguments: object) -> None:
+        """Runs a command, and again with the acceptance that its refusal names."""
+        if (first := self.run(cluster, *arguments)).code:
             if not (option := acceptance_in(first.output)):
                 raise Violation(Invariant.HEALTH, f"a valid command failed: {self.transcript[-1]}")
-            self.must(self.home, *apply, option)
+            self.must(cluster, *arguments, option)
+
+    def apply(self) -> None:
+        """Makes the catalog match the model, like a deployment from Git."""
+        self.accepting(self.home, "apply", "--delete", self.home.definitions(*catalog.definitions(self.model)))
         self.model.revoked.clear()
 
     def export(self, cluster: Cluster | None = None) -> catalog.Exported:

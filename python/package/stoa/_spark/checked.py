@@ -62,7 +62,7 @@ def checked_frame(group: Group, frame: Any, options: WriteOptions, meter: Meter)
     # This checks only the names, since a column of nulls fits every type.
     header = token.check([pa.table([pa.nulls(1)] * len(frame.columns), frame.columns)])
     session, view = frame.sparkSession, f"stoa_{uuid4().hex}"
-    may_overlap = job.target.has_aggregates() and not any(map(options.get, ("replace", "force", "dry_run")))
+    may_overlap = job.target.has_aggregates() and not any(map(options.get, ("replace", "force")))
     task = partial(_check_task, Credentials(group._link.settings), token, columns, may_overlap=may_overlap)
     # Without a view, Spark Connect would analyze the plan for each job, and could miss the cache.
     columns.select(frame).mapInArrow(task, shuffle.SCHEMA).createTempView(view)

@@ -18,6 +18,7 @@ from .._load_job import LoadJob, LoadToken, Part
 from .._progress import Meter
 from .._reports import WriteReport
 from .._write import WriteOptions
+from ..errors import Unaccepted
 from .checked import checked_frame
 from .credentials import Credentials, s3_variables, using_s3
 
@@ -36,10 +37,13 @@ def write_spark(group: Group, frame: Any, options: WriteOptions, meter: Meter) -
     ):
         if rows.unordered and not job.skipped:
             raise rows.unordered
+        credentials = Credentials(group._link.settings)
+        if job.follows_other_load and not job.skipped:
+            rows.overlap = next(filter(None, rows.map_parts(partial(_find_overlap, credentials, job.token))), None)
         job.accept(rows.checks, rows.overlap)
         if options.get("dry_run"):
             return job.finish(rows.checks)
-        write = partial(_write_part, Credentials(group._link.settings), job.token)
+        write = partial(_write_part, credentials, job.token)
         return job.finish([] if job.skipped else rows.map_parts(write))
 
 
@@ -72,6 +76,11 @@ def backfill_spark(group: Group, frame: Any, options: WriteOptions, meter: Meter
         return report
     notes = list(dict.fromkeys(check().notes + report.notes))
     return replace(report, bad=check().bad, notes=notes, ignored_columns=check().ignored_columns)
+
+
+def _find_overlap(credentials: Credentials, token: LoadToken, _: int, rows: Iterable[pa.Table]) -> Unaccepted | None:
+    with credentials.connect() as link:
+        return next(filter(None, map(replace(token, link=link).find_overlap, rows)), None)
 
 
 def _write_part(credentials: Credentials, token: LoadToken, part: int, rows: Iterable[pa.Table]) -> Part:
