@@ -908,6 +908,44 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'stoa_data_problems{job="stoa", instance="a", kind="failing", reason="takeover", project="shop", owner="pricing", group="shop/stock@1"}', values: _ 1x20 stale}
+      - {series: 'stoa_data_problems{job="stoa", instance="a", kind="failing", reason="refill", project="shop", owner="pricing", group="shop/prices@1"}', values: _ 1x20 stale}
+      - {series: 'stoa_data_problems{job="stoa", instance="a", kind="failing", reason="rebuild", project="shop", owner="pricing", group="shop/buys@1"}', values: _ 1x20 stale}
+      - {series: 'stoa_data_problems{job="stoa", instance="a", kind="failing", reason="correction", project="shop", owner="pricing", group="shop/views@1"}', values: _ 1x20 stale}
+    alert_rule_test:
+      - {alertname: StoaTakeoverUnfinished, eval_time: 15m, exp_alerts: []}
+      - {alertname: StoaTakeoverUnfinished, eval_time: 30m, exp_alerts: []}
+      - alertname: StoaTakeoverUnfinished
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: stoa, project: shop, owner: pricing, group: shop/stock@1}
+            exp_annotations:
+              summary: shop/stock@1 was recovered, and may serve older values than its history has.
+              description: Run `stoa health`. Decide with `stoa history takeover`, and keep the archiver running.
+              runbook: docs/operations/runbook.md#stoatakeoverunfinished
+      - {alertname: StoaRowsNeedRepair, eval_time: 15m, exp_alerts: []}
+      - {alertname: StoaRowsNeedRepair, eval_time: 30m, exp_alerts: []}
+      - alertname: StoaRowsNeedRepair
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stoa, project: shop, owner: pricing, group: shop/prices@1}
+            exp_annotations:
+              summary: shop/prices@1 has wrong values since a recovery or the correction of a source.
+              description: Run `stoa health` for the rebuild, replacement or rollback that repairs them.
+              runbook: docs/operations/runbook.md#stoarowsneedrepair
+          - exp_labels: {severity: warning, job: stoa, project: shop, owner: pricing, group: shop/buys@1}
+            exp_annotations:
+              summary: shop/buys@1 has wrong values since a recovery or the correction of a source.
+              description: Run `stoa health` for the rebuild, replacement or rollback that repairs them.
+              runbook: docs/operations/runbook.md#stoarowsneedrepair
+          - exp_labels: {severity: warning, job: stoa, project: shop, owner: pricing, group: shop/views@1}
+            exp_annotations:
+              summary: shop/views@1 has wrong values since a recovery or the correction of a source.
+              description: Run `stoa health` for the rebuild, replacement or rollback that repairs them.
+              runbook: docs/operations/runbook.md#stoarowsneedrepair
+
+  - interval: 1m
+    input_series:
       - {series: 'stoa_data_problems{job="stoa", instance="old", kind="failing", reason="event_ids", project="shop", owner="pricing", group="shop/buys@1"}', values: _ 1 1 stale}
       - {series: 'stoa_data_problems{job="stoa", instance="new", kind="failing", reason="event_ids", project="shop", owner="pricing", group="shop/buys@1"}', values: _x4 1x90 stale}
       - {series: 'stoa_data_problems{job="other", instance="a", kind="failing", reason="another"}', values: 1x100}

@@ -488,6 +488,26 @@ groups:
           description: Duplicates can count twice. Run `stoa rebuild` with a higher `event_id` limit or a shorter horizon.
           runbook: docs/operations/runbook.md#stoaeventidsforgotten
 
+      - alert: StoaTakeoverUnfinished
+        expr: max without (instance, kind, reason) (max_over_time(stoa_data_problems{kind="failing", reason="takeover"}[2m])) > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.group }} was recovered, and may serve older values than its history has."
+          description: Run `stoa health`. Decide with `stoa history takeover`, and keep the archiver running.
+          runbook: docs/operations/runbook.md#stoatakeoverunfinished
+
+      - alert: StoaRowsNeedRepair
+        expr: >-
+          max without (instance, kind, reason)
+          (max_over_time(stoa_data_problems{kind="failing", reason=~"refill|rebuild|correction"}[2m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.group }} has wrong values since a recovery or the correction of a source."
+          description: Run `stoa health` for the rebuild, replacement or rollback that repairs them.
+          runbook: docs/operations/runbook.md#stoarowsneedrepair
+
       - alert: StoaGrantRevoked
         expr: max without (instance, kind, reason) (max_over_time(stoa_data_problems{kind="failing", reason="grant"}[2m])) > 0
         labels: {severity: warning}
