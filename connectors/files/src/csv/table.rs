@@ -33,8 +33,8 @@ pub(crate) struct Table {
     keys: Vec<ValueFormat>,
     event_time: Option<ValueFormat>,
     features: Vec<(ValueFormat, FastParser)>,
-    /// Whether to check rows with an extra empty field for a number that was split at its decimal comma.
-    has_split_numbers: bool,
+    /// Whether a row with an extra empty field is invalid, because other rows have none.
+    refuses_extra_fields: bool,
     /// The line numbers of the first and last data rows.
     first: u64,
     last: u64,
@@ -279,7 +279,7 @@ impl TableInference {
             keys: keys.collect::<Result<_, _>>()?,
             event_time: event_time.collect::<Result<Vec<_>, _>>()?.into_iter().next(),
             features: features.collect::<Result<_, _>>()?,
-            has_split_numbers: self.widths.has_split_numbers(hints.delimiter, file),
+            refuses_extra_fields: self.widths.has_regular(),
             first: lines.0,
             last: lines.1,
             layout: self.layout,
@@ -368,11 +368,13 @@ impl Table {
     #[inline]
     fn check_width(&self, record: &Record<'_, '_>) -> Result<(), String> {
         self.layout.check(record)?;
-        if let Some(number) = self.has_split_numbers.then(|| self.layout.split_number(record)).flatten() {
-            let (fields, header) = (record.fields.len(), self.layout.width);
-            return Err(format!(
-                "{fields} fields where the header has {header}: {number} looks like a single number and must be quoted"
-            ));
+        let (fields, header) = (record.fields.len(), self.layout.width);
+        if fields > header && self.refuses_extra_fields {
+            let cause = match self.layout.split_number(record) {
+                Some(number) => format!("{number} looks like a single number and must be quoted"),
+                None => "quote a value that contains the delimiter, or remove the delimiter at the end".to_owned(),
+            };
+            return Err(format!("{fields} fields where the header has {header}: {cause}"));
         }
         Ok(())
     }

@@ -1,7 +1,8 @@
 //! Tracks rows that have fewer fields than the header, or an extra empty one.
 //!
 //! Both are common: spreadsheets omit trailing empty fields, and some programs end each row with a delimiter. So there
-//! is no note if all rows have the extra field. If only some do, they may have an unquoted delimiter in a value.
+//! is no note if all rows have the extra field. If only some do, those are invalid: an unquoted delimiter may have
+//! shifted their values.
 
 use super::dialect::Delimiter;
 use super::layout::RecordLayout;
@@ -15,9 +16,7 @@ pub(super) struct Widths {
     has_regular: bool,
     /// The line and field count of the first row with fewer fields than there are named columns.
     short: Option<(u64, usize)>,
-    /// The line of the first row with an extra empty field.
-    wide: Option<u64>,
-    /// The first such row that seems to have a number split into two fields, and that number.
+    /// The first row with an extra empty field that seems to have a number split into two fields, and that number.
     split: Option<(u64, String)>,
 }
 
@@ -27,7 +26,6 @@ impl Widths {
         let (fields, line) = (record.fields.len(), record.line);
         if fields > layout.width {
             if self.split.is_none() && layout.check(record).is_ok() {
-                self.wide = self.wide.or(Some(line));
                 self.split = layout.split_number(record).map(|number| (line, number));
             }
             return;
@@ -43,18 +41,12 @@ impl Widths {
     pub fn merge(&mut self, later: &Self) {
         self.has_regular |= later.has_regular;
         self.short = self.short.or(later.short);
-        self.wide = self.wide.or(later.wide);
         self.split = self.split.take().or_else(|| later.split.clone());
     }
 
-    /// Whether numbers were split at their decimal commas: other rows have no extra field, and no number in the file
-    /// has a decimal point.
-    pub fn has_split_numbers(&self, delimiter: Delimiter, file: FileEvidence) -> bool {
-        self.has_regular && self.may_be_split(delimiter, file)
-    }
-
-    fn may_be_split(&self, delimiter: Delimiter, file: FileEvidence) -> bool {
-        self.split.is_some() && delimiter == Delimiter::Comma && !file.has_points()
+    /// Whether any row has no extra field, so that a trailing delimiter cannot explain that of another.
+    pub fn has_regular(&self) -> bool {
+        self.has_regular
     }
 
     /// Notes on irregular rows that are loaded anyway.
@@ -63,17 +55,13 @@ impl Widths {
         let short = self.short.map(|(line, fields)| {
             format!("line {line} has {fields} fields where the header has {names}; missing fields are treated as empty")
         });
-        let more = "an extra empty field compared to the header";
-        let wide = match (&self.split, self.wide) {
-            _ if self.has_split_numbers(delimiter, file) => None,
-            (Some((line, number)), _) if self.may_be_split(delimiter, file) => {
-                Some(format!("line {line} has {more}; if {number} is a single number, it must be quoted"))
-            }
-            (_, Some(line)) if self.has_regular => Some(format!(
-                "line {line} has {more}, unlike other lines; a value that contains the delimiter must be quoted"
-            )),
-            _ => None,
-        };
+        let may_be_split = !self.has_regular && delimiter == Delimiter::Comma && !file.has_points();
+        let wide = self.split.as_ref().filter(|_| may_be_split).map(|(line, number)| {
+            format!(
+                "line {line} has an extra empty field compared to the header; if {number} is a single number, it must \
+                 be quoted"
+            )
+        });
         short.into_iter().chain(wide).collect()
     }
 }

@@ -194,9 +194,13 @@ fn a_split_number_is_distinguished_from_a_trailing_delimiter() {
         ),
         (
             "id,amount,note\n1,12,50,\n2,5.5,x\n",
-            "Int(1) [Float64(12.0), String(\"50\")]\nInt(2) [Float64(5.5), String(\"x\")]\nnote: line 2 has an extra \
-             empty field compared to the header, unlike other lines; a value that contains the delimiter must be \
-             quoted",
+            "Int(2) [Float64(5.5), String(\"x\")]\nline 2: 4 fields where the header has 3: 12,50 looks like a single \
+             number and must be quoted",
+        ),
+        (
+            "id,note,amount\n1,Main Street, 12,\n2,x,5\n",
+            "Int(2) [Float64(5.0), String(\"x\")]\nline 2: 4 fields where the header has 3: quote a value that contains \
+             the delimiter, or remove the delimiter at the end",
         ),
         ("id,amount,note,\n1,12,50,\n", "Int(1) [Float64(12.0), String(\"50\")]"),
     ] {
