@@ -92,8 +92,24 @@ def test_another_type_is_refused_while_a_stoa_view_reads_the_feature(project: Pr
     native = stoa_view(project, group, list(project.client.group(group).features)[1])
     with pytest.raises(stoa.Conflict, match=native.name):
         fill(project, t.Int64, 5, 2)
-    with pytest.warns(UserWarning, match=f"Feast does not write n_.*{native.name}"):
+
+
+def test_removing_a_feature_that_a_stoa_view_reads_is_accepted_once(project: Project) -> None:
+    def remove(*accept: str) -> None:
+        project.stoa.config.online_store.accept = list(accept)
         project.stoa.apply([view("sales", source("sales", {"m": [0]}), {"m": t.Int64})])
+
+    fill(project, t.Int32, 10, 4)
+    group = f"{project.name}/sales@1"
+    native = stoa_view(project, group, "n")
+    for value in (11, 12):
+        with pytest.raises(stoa.Conflict, match=rf"not write n, so {native.name} .*`accept: \[break-readers\]`"):
+            remove()
+        assert ("m" in project.client.group(group).features) == (value == 12)
+        remove("break-readers")
+        remove()
+        fill(project, t.Int32, value, 14 - value)
+        assert native.get([1], max_age=0).to_dict() == {"n": [value]}
 
 
 def test_a_new_version_is_refused_while_stoa_views_read_the_earlier_one(project: Project) -> None:

@@ -5,7 +5,7 @@ Feast manages the feature groups that list a Feast view among their sources. It 
 
 import traceback
 import warnings
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import replace
 
 from feast import FeatureService, FeatureStore, FeatureView, OnDemandFeatureView, RepoConfig
@@ -19,6 +19,8 @@ from ._names import hashed, name_for, spellings
 from ._snapshot import Snapshot
 
 PRECOMPUTED = "__precomputed__"
+# Stoa cannot tell a feature that this `feast apply` removes from one that was removed before, so it records acceptance.
+UNWRITTEN_TAG = "feast:unwritten"
 
 
 def group_name(config: RepoConfig, table: FeatureView) -> str:
@@ -99,7 +101,7 @@ def _change(
     # New feature groups join the existing ones, whose access rules they should share.
     has_hashed = any(one.project == hashed(config.project) for one in groups.values())
     project = hashed(config.project) if has_hashed else name_for(config.project)
-    changed, entities = [], {}
+    changed, entities, consequences = [], {}, []
     for table in filter(lambda table: table.features, tables):
         if not (group := _find(config, table, groups)):
             group, entity = empty_group(config, table, project, _version(config, table)), entity_of(table)
@@ -110,19 +112,23 @@ def _change(
         keys = snapshot.keys(str(group.entity)) or keys_of(table)
         if _view_of(config, group):
             _check_keys(table, group, keys)
-            group = groups[group.full_name] = updated(config, table, group, keys)
+            group = updated(config, table, group, keys)
+        unwritten = _check_readers(config, table, group, keys, snapshot.readers(group.full_name))
+        if _view_of(config, group):
+            consequences += _abandoned(group, unwritten)
+            group = groups[group.full_name] = _tagged(group, unwritten)
             changed.append(group)
-        _check_readers(config, table, group, keys, snapshot.readers(group.full_name))
     projects = [stoa.Project(project)] if entities and not snapshot.has_project(project) else []
     new_entities = [one for name, one in entities.items() if not snapshot.keys(name)]
     unused_version = 1 + max((one.version for one in [*snapshot.groups(project).values(), *changed]), default=0)
     reused = {group.full_name for group in changed}.intersection(dropped)
     # Rows are dropped last, so that a failure loses none. A reused name must be freed first, so its new definition
     # is checked under another version.
-    if dropped:
+    if dropped or consequences:
         trial = [replace(one, version=unused_version) if one.full_name in reused else one for one in changed]
         planned = client.plan(projects, new_entities, trial).consequences if trial else ()
-        require([*planned, *(one for name in dropped for one in client.drop("group", name, dry_run=True))], accept)
+        consequences += [*planned, *(one for name in dropped for one in client.drop("group", name, dry_run=True))]
+        require(consequences, accept)
     for name in reused:
         client.drop("group", name, accept=accept)
     if changed:
@@ -175,8 +181,8 @@ def _check_readers(
     group: stoa.FeatureGroup,
     keys: Mapping[str, str],
     readers: list[tuple[str, str]],
-) -> None:
-    """A Stoa view that reads a column that Feast no longer writes would show old values with new event times."""
+) -> dict[str, list[str]]:
+    """Returns the readers of each column that Feast does not write. They may show old values with new event times."""
     live, is_managed = live_features(group), _view_of(config, group)
     columns = {field.name: Column.of(field, live, keys) for field in table.features}
     written = {column.name for column in columns.values()}
@@ -199,10 +205,33 @@ def _check_readers(
                 )
     if missing := [name for name, column in columns.items() if column.name not in live]:
         warnings.warn(f"{group.full_name} has no column of the right type for {missing}. {advice}", stacklevel=1)
-    for name, views in unwritten.items() if is_managed else []:
-        warnings.warn(
-            f"Feast does not write {name} of {group.full_name}, but {', '.join(views)} reads it", stacklevel=1
+    return unwritten
+
+
+def _abandoned(group: stoa.FeatureGroup, unwritten: Mapping[str, list[str]]) -> list[stoa.Consequence]:
+    """The columns that have readers, and that nobody has yet accepted to get no values from Feast."""
+    return [
+        stoa.Consequence(
+            "break-readers",
+            f"group {group.full_name}",
+            len(views),
+            f"Feast would not write {feature.name}, so {', '.join(views)} would keep reading old values unless "
+            "another job writes it",
         )
+        for feature in group.features
+        if (views := unwritten.get(feature.name)) and UNWRITTEN_TAG not in (feature.tags or ())
+    ]
+
+
+def _tagged(group: stoa.FeatureGroup, unwritten: Container[str]) -> stoa.FeatureGroup:
+    def tagged(feature: stoa.Feature) -> stoa.Feature:
+        tags = list(feature.tags or ())
+        if (UNWRITTEN_TAG in tags) == (feature.name in unwritten):
+            return feature
+        others = [tag for tag in tags if tag != UNWRITTEN_TAG]
+        return replace(feature, tags=[*tags, UNWRITTEN_TAG] if feature.name in unwritten else others or None)
+
+    return replace(group, features=list(map(tagged, group.features)))
 
 
 def _view_of(config: RepoConfig, group: stoa.FeatureGroup) -> str | None:
