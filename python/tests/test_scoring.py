@@ -115,8 +115,8 @@ def test_an_earlier_time_has_the_keys_and_windows_of_then(shop):
         empty = shop.offer.scoring_set(date(2000, 1, 1), **OFFERS)
     assert caught[0].filename == __file__ and not list(empty.batches())
     assert empty.schema == shop.offer.scoring_set(wait=False, **OFFERS).schema
-    with pytest.warns(UserWarning, match="in the future"):
-        assert column(shop.churn, "customer_id", ago(days=-38), wait=False) == [1, 2]
+    with pytest.raises(stoa.InvalidInput, match="in the future"):
+        shop.churn.scoring_set(ago(days=-1), wait=False)
 
 
 def test_every_key_is_combined_with_the_other_keys_and_inputs(shop):

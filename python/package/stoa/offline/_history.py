@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from .._client import Client
+    from .._consequences import Accept
     from .._group import Group
     from .._write import WriteOptions
     from ._repair.refill import RefillReport
@@ -51,6 +52,7 @@ class History:
         *,
         columns: Sequence[str] | None = None,
         rename: Mapping[str, str] | None = None,
+        accept: Accept = (),
         accept_gaps: bool = False,
         wait: bool = True,
         memory_limit: int | str | None = None,
@@ -71,7 +73,7 @@ class History:
         """
         from ._history_read import Options, read
 
-        options = Options(columns, rename or {}, accept_gaps, wait, memory_limit, progress, spark)
+        options = Options(columns, rename or {}, accept_gaps, wait, memory_limit, progress, spark, accept)
         return read(self._group, start, end, options)
 
     def flush(self) -> None:

@@ -14,12 +14,14 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 
 from .._arrow import type_of
+from .._consequences import Accept, kinds_of, require
 from .._group import Group
 from .._progress import Meter, Progress
 from .._terminal import print_text
 from ..errors import Conflict, InvalidInput
 from ._engines.duckdb import DuckDB
 from ._erasure.pending_erasures import hide_erased
+from ._queries.duplicates import counted_twice
 from ._queries.history_query import HistoryQuery, Selected
 from ._queries.overlap import _exact_time
 from ._tables.locate import current_tables
@@ -52,12 +54,13 @@ class Options:
     memory_limit: int | str | None
     progress: Progress = True
     spark: Any = None
+    accept: Accept = ()
     skips_removed: bool = False
     """Whether a start that retention has passed moves to the oldest retained time, instead of being an error."""
 
 
 def read(group: Group, start: Time, end: Time, options: Options) -> Any:
-    native = group._reopen()
+    native, accepted = group._reopen(), kinds_of(options.accept)
     start_us, end_us = _range_of(start, end, native.now_us())
     names = [one.name for one in _features(GroupSpec(native.definition()), options.columns)]
     authorize_history(group, native, names)
@@ -81,6 +84,7 @@ def read(group: Group, start: Time, end: Time, options: Options) -> Any:
             return HistoryQuery(engine, pin, first_us, end_us).run(features)
 
         found = retry_lost_files({group.name: pin}, select)
+        require(counted_twice({spec.name: found.copies}), accepted)
         unwritten = {fields[f"_value_{at}"].name: count for at, count in found.unwritten.items()}
         entity, time = spec.definition["entity"], fields["_event_time"].name
         report = HistoryReport(spec.name, entity, list(spec.keys), time, found.rows, found.corrected, unwritten, gaps)
@@ -96,7 +100,14 @@ def read(group: Group, start: Time, end: Time, options: Options) -> Any:
 
 def run_command(client: "Client", job: Mapping[str, Any]) -> int:
     target, rename = output_path(job), dict(pair.partition("=")[::2] for pair in job["rename"])
-    options = Options(job["column"] or None, rename, job["accept_gaps"], not job["no_wait"], job["memory_limit"])
+    options = Options(
+        job["column"] or None,
+        rename,
+        job["accept_gaps"],
+        not job["no_wait"],
+        job["memory_limit"],
+        accept=job.get("accept", ()),
+    )
     rows = read(client.group(job["group"]), job["start"], job["end"], options)
     rows.to_parquet(target)
     print_text(json.dumps({"path": target, **asdict(rows.report)}) if job["json"] else f"{rows!r}\nwritten to {target}")

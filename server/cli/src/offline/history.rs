@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use stoa_runtime::cli::Connect;
 
+use crate::common::accept::AcceptArgs;
 use crate::common::block_on;
 use crate::common::file_format::FileFormatArgs;
 use crate::common::python::{check_installed, execute, job};
@@ -66,6 +67,9 @@ pub struct ReadCommand {
     /// The Parquet file to write.
     #[arg(long = "output", alias = "to", value_name = "FILE")]
     to: String,
+    #[command(flatten)]
+    #[serde(flatten)]
+    accept: AcceptArgs,
     /// Continue even if the history has open gaps.
     #[arg(long)]
     accept_gaps: bool,

@@ -14,7 +14,7 @@ from .._tables.files import DataFile
 from .._tables.pins import FeatureSet, Pin, feature_sets, files_by_event_time
 from .._tables.schema import FeatureSpec
 from .aggregates import without_reloaded
-from .duplicates import count_copies, later_copies, warn_about_copies
+from .duplicates import count_copies, later_copies
 from .events import IS_EVENT, has_id, id_columns, origin_of
 from .selection import Selection
 
@@ -29,6 +29,8 @@ class Selected:
     corrected: int
     unwritten: dict[int, int]
     """By feature position. See `HistoryReport`."""
+    copies: int
+    """See `count_copies`."""
 
 
 class HistoryQuery:
@@ -62,8 +64,9 @@ class HistoryQuery:
         unwritten = {one.position: rows for one in features}
         unwritten |= {at: rows - count for one, count in zip(supplies, found, strict=True) for at in one.positions}
         corrected = self._count_corrected(writes, values, supplies, relation)
+        copies = self._count_copies(writes)
         engine.drop(writes)
-        return Selected(relation, order, rows, corrected, unwritten)
+        return Selected(relation, order, rows, corrected, unwritten, copies)
 
     def _scan(self, files: Sequence[DataFile], more: Sequence[str] = ()) -> str:
         spec = self._spec
@@ -105,9 +108,12 @@ class HistoryQuery:
         events = engine.store(f"""
             SELECT {keys}, _event_time, _event, _origin, _order, _supplied, _deleted, _order AS _head, 1 AS _rank
             FROM (SELECT *, {earlier} AS _earlier FROM {rows} h) h WHERE _earlier IS NULL""")
-        if not self._ids and any(not one.at_us for one in self._table.state.backfills):
-            warn_about_copies({spec.name: count_copies(engine, self._keys, events)})
         return events
+
+    def _count_copies(self, writes: str) -> int:
+        has_backfills = any(not one.at_us for one in self._table.state.backfills)
+        may_have_copies = self._spec.aggregates and has_backfills and not self._ids
+        return count_copies(self._engine, self._keys, writes) if may_have_copies else 0
 
     def _without_repeated_ids(self, events: str) -> str:
         """The first copy can have any event time, so this reads the keys and IDs of all files."""

@@ -7,11 +7,14 @@ Kafka source that later reads the same records.
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import datetime
+from itertools import chain
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from ... import _native
+from ..._arrow import record_batch
 from ..._encodings import plain_array
 from ..._group import Group
 from ..._progress import Meter
@@ -92,6 +95,8 @@ class EventRefill:
         events = self._events({IS_EVENT: self._spans})
         if own := self._own_table(has_rows):
             events = self._with_new_ids(events, own) if has_rows else events
+        elif has_rows and self._checks_overlap:
+            self._check_stored(events)
         if own and self._checks_overlap and table.spec.name != name:
             existing = event_rows(engine, own, trained_events(own.state))
             if found := find_overlap(engine, self._target.keys, events, existing):
@@ -100,8 +105,27 @@ class EventRefill:
         if sources := self._native.sources():
             raise Conflict(f"source {sources[0]} was defined during the refill, so {name} may have skipped events")
         if has_rows and not own:
-            notes.append(f"{name} has no history to check; events that were also written to it may count twice")
+            notes.append(f"{name} has no history, so only each key's newest event was checked for an overlap")
         return sent, notes
+
+    def _check_stored(self, events: str) -> None:
+        """Without a history, only each key's newest event is known. One with a sequence is from an earlier refill."""
+        engine, keys, stored = self._engine, list(self._target.keys), _native.StoredEvents(self._native)
+        columns, is_direct = [*keys, "_event_time"], (pc.field("_sequence") == 0) & ~pc.field("_deleted")
+        batches = (record_batch(buffers) for chunks in iter(stored.read, []) for _, buffers in chunks)
+        empty = self._target.schema.empty_table().select(columns)
+        direct = (pa.table(batch).filter(is_direct).select(columns).cast(empty.schema) for batch in batches)
+        newest, names = engine.load(chain([empty], direct), 0), ", ".join(map(engine.quote, keys))
+        periods = f"SELECT {names}, min(_event_time) AS _first, max(_event_time) AS _last FROM {events} GROUP BY ALL"
+        [(count,)] = engine.fetch(
+            f"SELECT count(*) FROM {newest} JOIN ({periods}) USING ({names}) WHERE _event_time BETWEEN _first AND _last"
+        )
+        if count:
+            raise Conflict(
+                f"{count:,} keys of {self._target.name} already have events in the period of the refill, which could "
+                "count twice. Refill only those from before its writers started, with before= (--before). If they are "
+                "different events, use force=True (--force)"
+            )
 
     def _own_table(self, has_rows: bool) -> Table | None:
         name = self._target.name

@@ -75,10 +75,9 @@ def _time_of(at: Time, now_us: int) -> int:
     if at_us < TIME_US_MIN:
         raise InvalidInput(f"at is {at!r}, which is before the year 1")
     if at_us > now_us + _FUTURE_US_MAX:
-        warnings.warn(
-            f"at is {format_time(at_us)}, which is in the future, so windows lack events and rows may have expired by "
-            "then. A time without a zone is UTC",
-            stacklevel=4,
+        raise InvalidInput(
+            f"at is {format_time(at_us)}, which is in the future, so windows would lack events. A time without a zone "
+            "is UTC; omit at for the present"
         )
     return at_us
 
