@@ -128,8 +128,11 @@ class _Placement:
             return table
         # Imported late, so that an archiver loads DuckDB only if it needs it.
         from .._erasure.pending_erasures import hide_erased
-        from .merge import merge
+        from .merge import is_restored_from, merge
 
+        if self._generations.pending(table.state) and is_restored_from(earlier, self._generations):
+            # The merge begins at that restore. The archiver chooses its table again once it has followed it.
+            return table
         hide_erased(self._link, [table])
         merge(earlier, table, self._generations, self._connection.now_us())
         log.info("%s: appended %s to %s", self._name, table.storage, earlier.storage)

@@ -15,6 +15,9 @@ use crate::common::format::{ago, duration, new_table};
 use crate::common::locate::{route, warn_about_missing};
 use crate::common::options::Options;
 
+const UNDECIDED: &str = "it may have newer values than the recovered rows. If this cluster replaces the original, run \
+    `stoa history takeover --confirm`, which also accepts the gap of the recovery";
+
 #[derive(Debug, Args)]
 pub struct StatusCommand {
     /// Show only this feature group.
@@ -42,32 +45,39 @@ impl StatusCommand {
             client.all_histories(&[], REQUEST_LIMIT).await?
         };
         let mut listed = json!({"histories": Value::from_iter(histories.iter().map(json))});
-        let pending = pending_takeovers(&client, &histories).await;
+        let (pending, undecided) = takeovers(&client, &histories).await;
         for (history, entry) in histories.iter().zip(listed["histories"].as_array_mut().into_iter().flatten()) {
             entry["takeover_pending"] = pending.contains(&history.group).into();
         }
         if !missing.is_empty() {
             listed["unreachable_clusters"] = json!(warn_about_missing(&missing));
         }
-        let notes =
-            pending.iter().map(|group| format!("\nhistory of {group}: the archiver has yet to finish its takeover"));
+        let notes = [(pending, "the archiver has yet to finish its takeover"), (undecided, UNDECIDED)];
+        let notes = notes.iter().flat_map(|(all, note)| all.iter().map(move |of| format!("\nhistory of {of}: {note}")));
         self.options.print(&listed, &(text(&histories) + &String::from_iter(notes)))?;
         Ok((!missing.is_empty() || histories.iter().any(|history| !warnings(history).is_empty())).into())
     }
 }
 
-/// Those of the histories whose confirmed takeover is not finished. A cluster that does not respond is left out.
-async fn pending_takeovers(client: &Client<QuicTransport>, histories: &[HistoryStatus]) -> BTreeSet<FullName> {
-    let (mut asked, mut pending) = (BTreeSet::new(), BTreeSet::new());
+/// Those of the histories whose takeover is confirmed but not finished, and those whose takeover is undecided. A cluster
+/// that does not respond is left out.
+async fn takeovers(
+    client: &Client<QuicTransport>,
+    histories: &[HistoryStatus],
+) -> (BTreeSet<FullName>, BTreeSet<FullName>) {
+    let (mut asked, mut pending, mut undecided) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     for project in BTreeSet::from_iter(histories.iter().map(|history| &history.group.project)) {
         if let Ok(cluster) = client.for_project(project).await
             && asked.insert(cluster.map().cluster)
             && let Ok((_, takeovers)) = cluster.histories_with_takeovers(REQUEST_LIMIT).await
         {
             pending.extend(takeovers.into_iter().map(|takeover| takeover.group));
+            let offered = cluster.undecided_takeovers(REQUEST_LIMIT).await.unwrap_or_default();
+            undecided.extend(offered.into_iter().map(|takeover| takeover.group));
         }
     }
-    histories.iter().filter_map(|history| pending.take(&history.group)).collect()
+    let listed = |mut all: BTreeSet<_>| histories.iter().filter_map(|history| all.take(&history.group)).collect();
+    (listed(pending), listed(undecided))
 }
 
 /// The problems that need attention, one line each.
