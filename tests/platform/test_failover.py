@@ -343,7 +343,7 @@ def test_a_shortened_ttl_can_be_undone_in_a_mirror_that_was_copied_again(federat
     home.must("rollback", f"{SCORES}@1", "--yes")
     member.reads(SCORES, {1: "expired", 2: 2})
 
-    home.must("federation", "promote", "shop", "--to", "ranking")
+    home.must("federation", "promote", "shop", "--to", "ranking", "--accept=delete-rows,expire-rows")
     sweep(home, member)
     home.apply(scores(ttl="30d"))
     member.reads(SCORES, {1: 1, 2: 2})
@@ -482,8 +482,8 @@ def test_a_project_with_aggregates_returns_to_its_restored_member(testbed: Testb
     restore = "restore", testbed.backups, f"--group={SCORES}@1", "--overwrite"
     assert "removes feature text; changes the TTL from 30d to none" in home.must(*restore, "--dry-run")
     home.must(*restore)
-    moved = home.until_ok("federation", "promote", "shop", "--to", "ranking")
-    assert f"deletes the previous generation of {SCORES}@1" in moved
+    moved = home.until_ok("federation", "promote", "shop", "--to", "ranking", "--yes")
+    assert f"{SCORES}@1: deletes the previous generation" in moved
     member.reads("shop/buys", {1: [2, 105]})
 
 

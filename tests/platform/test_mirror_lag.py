@@ -96,8 +96,9 @@ def test_a_move_warns_while_a_shortened_ttl_can_be_undone(federation):
     home.apply(project("shop"), CUSTOMER, *table("shop/scores", ttl="30d"), *table("shop/other", ttl="1d"))
     home.apply(group("shop/scores", ttl="1d"))
     home.apply(project("shop", cluster="home", mirrors=["ranking"]))
-    warning = "the TTL of shop/scores@1 was shortened"
+    move = "federation", "promote", "shop", "--to", "ranking"
     member.reads("shop/scores", {1: "not_found"})
-    assert warning in home.run("federation", "promote", "shop", "--to", "ranking", "--force").output
-    output = home.until_ok("federation", "promote", "shop", "--to", "ranking")
-    assert warning in output and "shop/other" not in output
+    assert "the TTL of shop/scores@1 was shortened" in home.run(*move, "--force").output
+    assert "pass --accept expire-rows" in home.run(*move).output
+    output = home.until_ok(*move, "--accept=expire-rows")
+    assert "shop/scores@1: its TTL was shortened" in output and "shop/other" not in output

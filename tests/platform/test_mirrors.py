@@ -148,7 +148,7 @@ def test_a_members_aggregates_are_changed_by_way_of_the_home_cluster(federation:
     home.apply(project("shop", cluster="ranking", mirrors=["home"]))
     home.until_ok("federation", "promote", "shop", "--to", "home")
     home.must("rebuild", "shop/orders@1", "-f", home.definitions(changed))
-    home.until_ok("federation", "promote", "shop", "--to", "ranking")
+    home.until_ok("federation", "promote", "shop", "--to", "ranking", "--accept=delete-rows")
     # Until all nodes know of the move, a write can fail in part and is repeated. The filter ignores this one.
     member.write("shop/orders", each(0))
     assert member.try_write("shop/orders", each(6)).status == 200

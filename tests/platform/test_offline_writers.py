@@ -136,7 +136,10 @@ def test_spooled_rows_survive_a_restore_and_a_split(small: Cluster, backups: str
         time.sleep(5)
 
     small.archiver()
-    assert small.train(NAME, [(key, ago()) for key in range(50)], wait=True) == list(range(50))
+    labels = [(key, ago()) for key in range(50)]
+    # The archiver can take longer to start than a training set waits for it.
+    rows = until(lambda: small.train(NAME, labels, wait=True), lambda rows: "is not running" not in rows)
+    assert rows == list(range(50))
 
 
 @pytest.mark.full
@@ -377,7 +380,10 @@ def test_a_mirror_stores_nothing_and_a_move_loses_no_row_silently(
     home.write(NOISE, {1: 1})
     member.reads(NOISE, {1: 1})
 
-    home.must("federation", "promote", "shop", "--to", "ranking")
+    move = "federation", "promote", "shop", "--to", "ranking"
+    if archiver_is == "stopped":
+        assert "loses the offline-only rows" in home.run(*move).output
+    home.must(*move, *["--accept=delete-rows"] * (archiver_is == "stopped"))
     assert json.loads(member.must("describe", FULL, "--json"))["rows"] == 0
     member.archiver()
     member.write(NAME, {3: 30})

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from documents import CUSTOMER, SUMS, WIDE, N, ago, project, table
+from documents import CUSTOMER, SUMS, WIDE, N, ago, group, project, table
 from node_processes import stop
 from stoa.offline._tables.addresses import record_addresses, recorded_addresses
 from stoa.offline._tables.state import HistoryGap, State
@@ -67,8 +67,8 @@ def lose_after_backup(cluster, backups, change=None):
     cluster.lose()
 
 
-def source(name, group):
-    return {"kind": "source", "project": "shop", "name": name, "group": f"{group}@1", "topic": name, "format": "json"}
+def source(name, target):
+    return {"kind": "source", "project": "shop", "name": name, "group": f"{target}@1", "topic": name, "format": "json"}
 
 
 def states(cluster):
@@ -450,16 +450,71 @@ def test_health_reports_a_replacement_that_a_promoted_mirror_has_missed(federati
 
 
 @pytest.mark.full
-def test_a_move_asks_in_a_terminal_before_it_deletes_a_previous_generation(federation, backups):
-    home, _ = federation
-    home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, *table(SCORES))
-    home.write(SCORES, {1: 1})
+def test_a_move_is_refused_while_it_would_prevent_a_rollback(federation, backups):
+    home, member = federation
+    home.apply(project("shop", cluster="home", mirrors=["ranking"]), CUSTOMER, *table(SCORES), group(BUYS))
+    write(home, 1)
     home.must("backup", backups)
     home.must("restore", backups, "--group", f"{SCORES}@1", "--overwrite")
+    home.must("drop", "group", f"{BUYS}@1", "--yes")
     move = "federation", "promote", "shop", "--to", "ranking"
-    assert converse(home, move, ("anyway? [y/N]", "")).code == 1
-    home.must("rollback", f"{SCORES}@1", "--dry-run")
-    assert converse(home, move, ("anyway? [y/N]", "y")).code == 0
+    code, output = home.run(*move)
+    assert code == 1 and "previous generation of 1 row" in output and f"group {BUYS}@1: deletes the rows" in output
+    assert converse(home, move, (DELETE, "")).code == 1
+    for name in GROUPS:
+        home.must("rollback", f"{name}@1", "--dry-run")
+    assert home.accepting(*move).code == 0
+    member.reads(SCORES, {1: 1})
+
+
+@pytest.mark.full
+def test_a_restore_is_refused_while_it_would_delete_training_sets(cluster, backups, tmp_path):
+    scores = group(SCORES, features=WIDE, history=True)
+    narrow = table(SCORES)[1]
+    cluster.apply(project("shop"), CUSTOMER, scores, narrow)
+    cluster.archiver()
+    cluster.must("backup", backups)
+    cluster.must("drop", "view", f"{SCORES}@1", "--yes")
+    cluster.apply(narrow | {"features": [*narrow["features"], {"group": f"{SCORES}@1", "feature": "text"}]})
+    cluster.write(SCORES, {1: 1})
+    cluster.train(SCORES, [(1, ago())], name="march", wait=True)
+    restore, file = ("restore", backups, "--overwrite", "--yes", "--json"), tmp_path / "error.json"
+    assert cluster.spawn("restore", *restore, env={"STOA_ERROR_FILE": str(file)}).wait() == 1
+    refusal = json.loads(file.read_text())["refusal"]
+    assert refusal["accept"] == ["delete-training-sets"] and [one["count"] for one in refusal["consequences"]] == [1]
+    assert cluster.client().training_set("shop/march", progress=False).to_arrow()["n"].to_pylist() == [1]
+    assert cluster.accepting(*restore).code == 0 and not cluster.client().training_sets()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("confirmation", ["early", "late"])
+def test_a_standby_with_tables_of_its_own_gets_the_writes_that_its_backup_lacks(testbed, backups, confirmation):
+    production, standby = testbed.cluster(), testbed.cluster()
+    production.apply(project("shop"), *TABLES)
+    write(production, 1)
+    archive(production)
+    production.must("backup", backups)
+    standby.must("restore", backups, "--no-continue-history")
+    standby.write(SCORES, {9: 9})
+    archive(standby)
+    write(production, 2)
+    before = ago()
+    production.must("backup", backups)
+    write(production, 4)
+    archive(production)
+    production.kill()
+    standby.must("restore", backups, "--overwrite", *["--continue-history"] * (confirmation == "early"))
+    for name in GROUPS:
+        standby.write(name, {2: 8})
+    if confirmation == "late":
+        archive(standby)
+        standby.must("history", "takeover", "--confirm")
+    standby.archiver()
+    until(lambda: standby.run("health"), lambda health: health.code == 0)
+    assert standby.read(SCORES, [1, 2, 9]) == [4, 8, "not_found"] and standby.read(BUYS, [1, 2]) == [[3, 7], [1, 8]]
+    labels = [(1, before), (1, ago()), (2, ago())]
+    assert standby.train(SCORES, [*labels, (9, ago())], wait=True) == [2, 4, 8, None]
+    assert standby.train(BUYS, labels, wait=True) == [[2, 3], [3, 7], [1, 8]]
 
 
 @pytest.mark.full

@@ -1,6 +1,7 @@
 //! Why a backup, verification or restore failed.
 
 use stoa_client::{AdminError, ScanError, WriteError};
+use stoa_protocol::consequence::Unaccepted;
 use stoa_storage::StorageError;
 
 /// A failed operation.
@@ -29,6 +30,9 @@ pub enum Error {
     /// The request is unsafe or impossible.
     #[error("{0}")]
     Refused(String),
+    /// A restore has consequences that the caller has not accepted.
+    #[error(transparent)]
+    Unaccepted(#[from] Unaccepted),
     /// A restore failed after it had begun to write.
     #[error("the restore is incomplete; run the command again with --backup {backup} to finish it")]
     Incomplete {

@@ -35,7 +35,7 @@ pub use self::compare::{Comparison, compare};
 pub use self::join::{Join, JoiningCluster, Loss, Losses, rollback_keeps_definitions, supports_failover};
 pub use self::merge::Merge;
 pub use self::mirror::{MirrorBarriers, is_last_copy};
-pub use self::records::hand_over_histories;
+pub use self::records::{hand_over_histories, is_flushed};
 
 type Client<T = RealTransport> = stoa_client::Client<T>;
 

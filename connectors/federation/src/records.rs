@@ -40,7 +40,7 @@ pub(crate) async fn flush_histories<T: Transport>(project: &str, old: &Client<T>
 }
 
 /// Whether an archiver has confirmed that a history has all writes so far.
-pub(crate) async fn is_flushed<T: Transport>(group: FeatureGroupId, old: &Client<T>) -> bool {
+pub async fn is_flushed<T: Transport>(group: FeatureGroupId, old: &Client<T>) -> bool {
     flush(old, |of| of.group_id == group).await == Some(1)
 }
 

@@ -4,6 +4,7 @@ mod discard;
 mod force;
 mod join;
 mod leave;
+mod move_consequences;
 mod promote;
 pub mod status;
 

@@ -16,6 +16,8 @@ use Statement::{Harmless, Has};
 
 const OF_DEFINITIONS: Statement =
     Has(&[DeleteRows, ExpireRows, ClearFeatures, DeleteCheckpoints, BreakReaders, DeleteTrainingSets]);
+/// Joining and leaving need a confirmation of their own.
+const OF_MOVES: Statement = Has(&[DeleteRows, ExpireRows, DeleteTrainingSets]);
 const BOOKKEEPING: Statement = Harmless("it records progress or waits for writes, and changes no row or definition");
 const ERASURE: Statement = Harmless("it is a step of an erasure, whose request names the keys to delete");
 const ACCESS: Statement = Harmless("access must change at once, and no data is lost");
@@ -58,7 +60,7 @@ fn base_statement(kind: Kind) -> Option<Statement> {
         K::Drop => Has(&[DeleteRows, BreakReaders, DeleteTrainingSets]),
         // A load of a table's changes can delete most rows, and a load of events can repeat earlier ones.
         K::Write => Has(&[DeleteRows, CountTwice]),
-        K::Backup => Has(&[DeleteRows]),
+        K::Backup => Has(&[DeleteRows, DeleteTrainingSets]),
         K::ChangeTraining => Has(&[LabelLeak, CountTwice]),
         K::Restore => Harmless("it merges rows by event time"),
         K::Replace => Harmless("it writes a mirror, which its source can fill again"),
@@ -67,7 +69,8 @@ fn base_statement(kind: Kind) -> Option<Statement> {
         K::Erase | K::Purge | K::PurgeMirror => ERASURE,
         K::Keys => ACCESS,
         K::Placement | K::Repartition | K::Lifecycle => PLACEMENT,
-        K::Recover | K::Federate => OWN_CONFIRMATION,
+        K::Federate => OF_MOVES,
+        K::Recover => OWN_CONFIRMATION,
         K::ReportSources | K::ReportHistory | K::FlushHistory | K::Sync | K::Progress | K::Fence => BOOKKEEPING,
         _ => return None,
     })
@@ -77,9 +80,11 @@ fn added_statement(kind: AddedKind) -> Option<Statement> {
     use AddedKind as K;
     Some(match kind {
         K::ChangeExtended => OF_DEFINITIONS,
-        K::BackupExtended | K::ChangeKeptDrop => Has(&[DeleteRows]),
-        K::ChangeGeneration => Has(&[DeleteRows, ClearFeatures, UndoWrites, Rebuild, ChangeModelInputs]),
-        K::FederateExtended | K::Failover | K::AcceptClocks => OWN_CONFIRMATION,
+        K::BackupExtended => Has(&[DeleteRows, DeleteTrainingSets]),
+        K::ChangeKeptDrop => Has(&[DeleteRows]),
+        K::ChangeGeneration => Has(&[DeleteRows, ExpireRows, ClearFeatures, UndoWrites, Rebuild, ChangeModelInputs]),
+        K::FederateExtended => OF_MOVES,
+        K::Failover | K::AcceptClocks => OWN_CONFIRMATION,
         K::Initialize => Harmless("it forms a cluster of empty nodes"),
         K::SetDefaultQuota => Harmless("it applies only to later projects"),
         K::FinishRefill => Harmless("it lets a feature group serve reads"),

@@ -126,6 +126,8 @@ pub struct RestoreReport {
     pub groups: Vec<GroupOutcome>,
     /// The sources of the restored feature groups.
     pub sources: Vec<SourceOutcome>,
+    /// The number of named training sets of each view that is replaced by one with other features.
+    pub deleted_training_sets: BTreeMap<FullName, u64>,
     /// The histories that need a confirmation to continue without further steps.
     pub takeovers: Vec<PlannedTakeover>,
     /// What is recorded about them. A dry run decides nothing.
@@ -257,6 +259,7 @@ impl Prepared {
             actions: planned.chain(excluded).collect(),
             groups,
             sources,
+            deleted_training_sets: BTreeMap::new(),
             takeovers: Vec::new(),
             decision: TakeoverDecision::Undecided,
             access: self.access.report.clone(),
@@ -310,6 +313,7 @@ async fn run<T: Transport>(
     let mut rows = Rows::plan(client, repository, manifest, &prepared, &groups).await?;
     let mut report =
         prepared.report(manifest, rows.outcomes(), groups.iter().map(|group| group.data.tombstones).sum(), &erasures);
+    report.deleted_training_sets = training::deleted(client, &plan.steps, &target.catalog).await?;
     report.takeovers = history::plan(client, manifest, &prepared).await;
     if options.dry_run {
         return Ok(report);
@@ -348,17 +352,19 @@ async fn run<T: Transport>(
         sources.hold(client).await?;
         default_quota::restore(client, repository, latest).await?;
         let finished = rows.finish().await?;
-        let lost_hold = sources.lost_hold_warnings(hold.take_longest_gap(client));
-        lost_hold.iter().for_each(|warning| repository.progress.warn(warning));
+        let lost_hold = sources.lost_hold_problems(hold.take_longest_gap(client));
         client.restore_training_records(&training, DEADLINE).await?;
         sources.release(client).await?;
         latest.access.finish(client).await?;
         decide_takeovers(client, &report.takeovers, decision).await?;
         // All at once, so that an interrupted restore has no finished feature group that would count as a conflict.
         client.backup_command(&BackupCommand::FinishRestore(FinishRestore { groups: finished })).await?;
-        let mut done = latest.report(manifest, rows.outcomes(), report.tombstones, &erasures);
-        done.warnings.extend(lost_hold);
-        Ok(RestoreReport { takeovers: report.takeovers.clone(), decision, ..done })
+        if !lost_hold.is_empty() {
+            return Err(Error::Refused(lost_hold.join("\n")));
+        }
+        let done = latest.report(manifest, rows.outcomes(), report.tombstones, &erasures);
+        let (takeovers, deleted_training_sets) = (report.takeovers.clone(), report.deleted_training_sets.clone());
+        Ok(RestoreReport { deleted_training_sets, takeovers, decision, ..done })
     });
     let written = match prepared.generations {
         Some(_) => {

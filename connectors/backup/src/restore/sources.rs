@@ -197,20 +197,19 @@ impl<'a> Sources<'a> {
         Ok(())
     }
 
-    /// One warning for each feature group whose sources the cluster may have resumed, if the restore did not renew its
+    /// One message for each feature group whose sources the cluster may have resumed, if the restore did not renew its
     /// hold for `gap` after step 1.
-    pub fn lost_hold_warnings(&self, gap: Duration) -> Vec<String> {
+    pub fn lost_hold_problems(&self, gap: Duration) -> Vec<String> {
         let resumed = self.steps.iter().filter(|step| gap >= RESUME_AFTER && step.is_held && !step.outcome.paused);
-        let warning = |group| {
+        let problem = |group| {
             format!(
                 "the restore could not renew its lease for {} s, so the cluster may have resumed the sources of {group} \
-                 too early, and its rows may be wrong; when it has finished, restore again with \
-                 `--backup {} --group {group} --overwrite`",
+                 too early, and its rows may be wrong; restore again with `--backup {} --group {group} --overwrite`",
                 gap.as_secs(),
                 self.manifest.number
             )
         };
-        BTreeSet::from_iter(resumed.map(|step| &step.group)).into_iter().map(warning).collect()
+        BTreeSet::from_iter(resumed.map(|step| &step.group)).into_iter().map(problem).collect()
     }
 
     /// Step 3.

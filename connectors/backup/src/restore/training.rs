@@ -12,7 +12,7 @@ use stoa_protocol::training::TrainingRecords;
 use stoa_protocol::versions::HISTORY_VERSION;
 
 use super::sources::has_version;
-use super::{Action, Selection};
+use super::{Action, DEADLINE, Selection};
 use crate::Error;
 use crate::manifest::{SavedCatalog, TRAINING};
 
@@ -45,6 +45,29 @@ pub(super) fn select(
         Selection::Group(_) => false,
     });
     records
+}
+
+/// Counts the training sets of each view that the restore replaces by one with other features.
+pub(super) async fn deleted<T: Transport>(
+    client: &Client<T>,
+    steps: &[(CatalogEntry, Action)],
+    target: &CatalogExport,
+) -> Result<BTreeMap<FullName, u64>, Error> {
+    let existing: BTreeMap<_, _> = target.entries.iter().map(|of| (of.definition.id(), &of.definition)).collect();
+    let mut counts = BTreeMap::new();
+    for (entry, _) in steps.iter().filter(|(_, action)| *action == Action::Replace) {
+        let id = entry.definition.id();
+        let views = entry.definition.view().zip(existing.get(&id).copied().and_then(Definition::view));
+        if let DefinitionId::Of(Subject::View(name)) = id
+            && views.is_some_and(|(saved, current)| saved.features != current.features)
+        {
+            // Unlike a listing, this also shows an operator the sets of a project in which it has no role.
+            let records = client.training_records(Some(&name.project), DEADLINE).await?;
+            let sets = records.sets.iter().filter(|set| set.view == name).count() as u64;
+            counts.extend((sets > 0).then_some((name, sets)));
+        }
+    }
+    Ok(counts)
 }
 
 /// Gives the training sets their current locations, and leaves out those whose files stayed with the original.

@@ -24,6 +24,9 @@ use crate::common::takeover;
 use crate::common::terminal::{note, require_confirmation};
 
 const POLL_PAUSE: Duration = Duration::from_millis(100);
+/// A mirror that was first copied after a TTL was shortened lacks the rows that its source keeps for the grace period.
+pub(super) const EXPIRED_ROWS: &str =
+    "was shortened within the last hour, and restoring it after the move may not bring the expired rows back";
 
 #[derive(Debug, Args)]
 pub(super) struct ForceOptions {
@@ -33,7 +36,7 @@ pub(super) struct ForceOptions {
     /// With --force, also accept feature groups that were never copied completely.
     #[arg(long, requires = "force")]
     accept_incomplete: bool,
-    /// Do not ask. Otherwise --force changes nothing unless you confirm it in a terminal.
+    /// Do not ask, and accept all consequences. Otherwise --force changes nothing unless you confirm it in a terminal.
     #[arg(long)]
     pub yes: bool,
     /// With --yes, also confirm that the archiver takes over the history tables, accepts their gap, and brings
@@ -146,7 +149,9 @@ impl ForceOptions {
                 _ => {}
             }
         }
-        losses.extend(expired_rows(client, project).await);
+        // A cluster that rejects the request is too old to have grace periods, or stops the move anyway.
+        let shortened = client.shortened_ttls(project).await.unwrap_or_default();
+        losses.extend(shortened.iter().map(|group| format!("the TTL of {group} {EXPIRED_ROWS}")));
         for other in copy.location.definition.mirrors.iter().filter(|name| *name != to) {
             losses.push(format!("the mirror in cluster {other} will follow cluster {to}, even where it is newer"));
         }
@@ -222,18 +227,6 @@ async fn promote_with_takeovers(
         }
     }
     Ok(promoted?)
-}
-
-/// A mirror that was first copied after a TTL was shortened lacks the rows that its source keeps for the grace period.
-pub(super) async fn expired_rows(client: &Client<QuicTransport>, project: &str) -> Vec<String> {
-    let describe = |group| {
-        format!(
-            "the TTL of {group} was shortened within the last hour, and restoring it after the move may not bring the \
-             expired rows back"
-        )
-    };
-    // A cluster that rejects the request is too old to have grace periods, or stops the move anyway.
-    client.shortened_ttls(project).await.unwrap_or_default().into_iter().map(describe).collect()
 }
 
 /// Waits until a member either synchronizes with its home or counts as disconnected.

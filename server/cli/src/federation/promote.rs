@@ -5,21 +5,24 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use clap::Args;
 use stoa_client::Client;
+use stoa_definitions::ConsequenceJson;
 use stoa_env::{Clock, QuicTransport, RealClock};
 use stoa_federation::{hand_over_histories, supports_failover};
 use stoa_protocol::about::DefinitionId;
+use stoa_protocol::consequence::Consequence;
 use stoa_protocol::federation::{FederationCommand, Location};
 use stoa_protocol::federation_status::{DISCONNECTED_AFTER_US, MirrorState, MirrorStatus};
 use stoa_runtime::operator::Wait;
 
-use super::force::{ForceOptions, Tables, expired_rows};
+use super::force::{ForceOptions, Tables};
+use super::move_consequences::consequences_of_move;
+use crate::common::accept::{self, AcceptArgs};
 use crate::common::confirm::confirm;
 use crate::common::options::Options;
-use crate::common::terminal::{agrees, is_interactive, note};
+use crate::common::terminal::note;
 
 /// Writes are paused only once every mirror is at most this far behind, in microseconds.
 const LAG_US_MAX: i64 = 3_000_000;
-const LIST_LIMIT: Duration = Duration::from_secs(5);
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 const MORE: &str = "Example:
@@ -49,6 +52,8 @@ pub struct PromoteCommand {
     #[arg(long)]
     restart_history: bool,
     #[command(flatten)]
+    accept: AcceptArgs,
+    #[command(flatten)]
     forced: ForceOptions,
     #[command(flatten)]
     options: Options,
@@ -60,32 +65,38 @@ impl PromoteCommand {
         if self.forced.force {
             let tables = if self.restart_history { Tables::Restart } else { Tables::Continue };
             let (copy, losses) = self.forced.promote(&home, project, to, tables).await?;
-            return self.report(&copy.location, Duration::ZERO, &losses);
+            return self.report(&copy.location, Duration::ZERO, &losses, &[]);
         }
         let mut location = self.location(&home).await?;
         let (old, mut paused) = (location.definition.cluster.clone(), Duration::ZERO);
-        let mut losses = Vec::new();
+        let mut consequences = Vec::new();
         if old != *to {
             ensure!(location.definition.mirrors.contains(to), "first add {to} to `mirrors` of project {project}");
-            losses = self.warn_of_generations(&home).await;
-            for loss in expired_rows(&home, project).await {
-                note(&format!("warning: {loss}"));
-                losses.push(loss);
-            }
-            if !losses.is_empty() && !self.forced.yes && !self.options.json && is_interactive() {
-                ensure!(agrees("Move the project anyway?")?, "nothing was changed");
-            }
             let target = self.wait_for_mirrors(&home, &old).await?;
+            consequences = consequences_of_move(&home, project).await?;
+            match self.accept.accepted().check(&consequences) {
+                Err(refusal) if !self.forced.yes && self.options.json => return Err(refusal.into()),
+                Err(refusal) if !self.forced.yes => _ = accept::ask(refusal)?,
+                _ => {}
+            }
             self.continue_history([&home, &target]).await?;
             let started = RealClock.boot();
             location = self.promote(&home).await?;
             paused = RealClock.boot().since(started);
         }
         confirm(&home).await;
-        self.report(&location, paused, &losses)
+        accept::report(&consequences);
+        let losses = Vec::from_iter(consequences.iter().map(ToString::to_string));
+        self.report(&location, paused, &losses, &consequences)
     }
 
-    fn report(&self, location: &Location, paused: Duration, losses: &[String]) -> anyhow::Result<u8> {
+    fn report(
+        &self,
+        location: &Location,
+        paused: Duration,
+        losses: &[String],
+        consequences: &[Consequence],
+    ) -> anyhow::Result<u8> {
         let (project, to, mirrors) = (&self.name, &self.to, &location.definition.mirrors);
         let took = if paused.is_zero() { String::new() } else { format!("; the move took {} ms", paused.as_millis()) };
         let text = format!(
@@ -95,6 +106,7 @@ impl PromoteCommand {
         );
         let json = serde_json::json!({
             "project": project, "cluster": to, "mirrors": mirrors, "move_ms": paused.as_millis(), "losses": losses,
+            "consequences": ConsequenceJson::all(consequences),
         });
         self.options.print(&json, &text).map(|()| 0)
     }
@@ -104,20 +116,6 @@ impl PromoteCommand {
         ensure!(status.is_home(), "run this command in the home cluster of a federation");
         let found = status.projects.into_iter().find(|location| location.definition.project == self.name);
         found.with_context(|| format!("there is no project {} with `mirrors`", self.name))
-    }
-
-    /// Hidden generations do not move. A cluster that cannot list them is too old to have any, or stops the move anyway.
-    async fn warn_of_generations(&self, home: &Client<QuicTransport>) -> Vec<String> {
-        let Ok(old) = home.for_project(&self.name).await else { return Vec::new() };
-        let mut losses = Vec::new();
-        for of in old.all_generations(LIST_LIMIT).await.iter().flatten().filter(|of| of.name.project == self.name) {
-            for (role, hidden) in [("previous", &of.previous), ("staged", &of.staged)] {
-                losses
-                    .extend(hidden.as_ref().map(|_| format!("the move deletes the {role} generation of {}", of.name)));
-            }
-        }
-        losses.iter().for_each(|loss| note(&format!("warning: {loss}")));
-        losses
     }
 
     async fn continue_history(&self, [home, target]: [&Client<QuicTransport>; 2]) -> anyhow::Result<()> {

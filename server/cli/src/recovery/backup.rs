@@ -218,6 +218,7 @@ fn projects_elsewhere(federation: &FederationStatus) -> BTreeMap<String, Vec<Str
 pub(crate) fn explain(error: stoa_backup::Error) -> anyhow::Error {
     match error {
         stoa_backup::Error::Catalog(error) => hint_upgrade(error.into()),
+        stoa_backup::Error::Unaccepted(refusal) => refusal.into(),
         other => other.into(),
     }
 }

@@ -13,6 +13,7 @@ use stoa_backup::{
 use stoa_definitions::ConsequenceJson;
 use stoa_erasure::count;
 use stoa_protocol::about::FullName;
+use stoa_protocol::consequence::ConsequenceKind;
 use stoa_protocol::text::timestamp;
 use stoa_protocol::versions::UNDECIDED_TAKEOVERS_VERSION;
 use stoa_runtime::cli::Connect;
@@ -162,10 +163,12 @@ impl RestoreCommand {
             false if is_interactive() && !self.access.json => Answers::Terminal,
             false => Answers::Defaults,
         };
+        let accepted = match options.in_place {
+            InPlace::Always => self.accept.accepted().and(ConsequenceKind::DeleteRows),
+            _ => self.accept.accepted(),
+        };
         let ask = |plan: &RestoreReport| {
-            if options.in_place != InPlace::Always {
-                confirm::deletion(plan, self.accept.accepted(), answers)?;
-            }
+            confirm::deletion(plan, accepted, answers)?;
             match (self.continue_history, self.no_continue_history) {
                 (true, _) => Ok(TakeoverDecision::Confirmed),
                 (_, true) => Ok(TakeoverDecision::Declined),
@@ -241,9 +244,11 @@ impl RestoreCommand {
         for line in report.groups.iter().filter_map(describe_group) {
             print_line(&line)?;
         }
+        for (view, sets) in &report.deleted_training_sets {
+            print_line(&format!("{view}: deletes {}.", count(*sets, "named training set")))?;
+        }
         if self.dry_run
-            && options.in_place != InPlace::Always
-            && let Err(refusal) = self.accept.accepted().check(&confirm::consequences(&report))
+            && let Err(refusal) = accepted.check(&confirm::consequences(&report))
         {
             print_line(&format!("This restore needs --accept {}.", refusal.accept))?;
         }

@@ -32,15 +32,22 @@ pub(super) fn new_cluster(plan: &str, answers: Answers) -> anyhow::Result<()> {
 }
 
 pub(super) fn consequences(plan: &RestoreReport) -> Vec<Consequence> {
-    plan.groups.iter().filter(|group| group.deletes_rows_first()).map(deleted_rows).collect()
+    let rows = plan.groups.iter().filter(|group| group.deletes_rows_first()).map(deleted_rows);
+    let sets = plan.deleted_training_sets.iter().map(|(view, sets)| Consequence {
+        kind: ConsequenceKind::DeleteTrainingSets,
+        subject: format!("view {view}"),
+        count: Some(*sets),
+        message: format!("deletes {}, because the backup has other features", count(*sets, "named training set")),
+    });
+    rows.chain(sets).collect()
 }
 
-/// Fails if current rows are deleted without a rollback, unless that is accepted.
+/// Fails if the restore deletes something that no rollback brings back, unless that is accepted.
 pub(super) fn deletion(plan: &RestoreReport, accepted: Accepted, answers: Answers) -> Result<(), Error> {
-    let Err(refusal) = accepted.check(&consequences(plan)) else { return Ok(()) };
-    let checked = if answers == Answers::Terminal { accept::ask(refusal).map(drop) } else { Err(refusal.into()) };
-    let instead = "otherwise add memory, or restore fewer feature groups at a time with --group";
-    checked.map_err(|error| Error::Refused(format!("{error:#}; {instead}")))
+    match accepted.check(&consequences(plan)) {
+        Err(refusal) if answers == Answers::Terminal && accept::ask(refusal.clone()).is_ok() => Ok(()),
+        checked => Ok(checked?),
+    }
 }
 
 /// Asks in a terminal whether the archiver takes over the history tables. Neither answer is safe as a default.
@@ -75,6 +82,9 @@ fn deleted_rows(group: &GroupOutcome) -> Consequence {
         kind: ConsequenceKind::DeleteRows,
         subject: format!("group {}", group.name),
         count: rows,
-        message: format!("deletes {deleted} first, so reads fail until the restore ends and no rollback can undo it"),
+        message: format!(
+            "deletes {deleted} first, so reads fail until the restore ends and no rollback can undo it (more memory, or \
+             fewer feature groups at a time with --group, may avoid that)"
+        ),
     }
 }
