@@ -66,6 +66,7 @@ def load(client: stoa.LocalClient, file: Path, history: bool) -> tuple[float, fl
         table = Table(Storage(client.group(group).history.location))
         assert (table.state.order, table.state.gaps) == (pq.read_metadata(file).num_rows, ())
     client.drop("group", group.full_name, accept=KINDS)
+    client.discard_drop(group.full_name)
     return loaded - start, end - loaded, used - cpu, peak
 
 

@@ -86,6 +86,7 @@ class Run:
         self.random, self.client, self.log = random.Random(seed), client, log
         self.project = f"d{uuid.uuid4().hex}"
         online = {"type": "stoa", "seeds": client.seeds, "certs": client.certs, "accept": list(KINDS)}
+        online["on_bad"] = "skip"
         self.sqlite = opened("expected", {"type": "sqlite", "path": "online.db"}, "local")
         self.stores = [opened(self.project, online, engine) for engine in ("local", "feast_stoa.StoaComputeEngine")]
         self.views: dict[str, View] = {}

@@ -60,7 +60,7 @@ def test_data_health_reports_a_skipped_rebuild_until_its_remedy_is_followed(clus
 
 
 @pytest.mark.full
-def test_a_restore_warns_if_it_stalls_until_the_cluster_resumes_its_sources(cluster, backups):
+def test_a_restore_fails_if_it_stalls_until_the_cluster_resumes_its_sources(cluster, backups):
     cluster.apply(project("shop"), CUSTOMER, *table(SCORES), source("scores", SCORES))
     cluster.write(SCORES, {1: 1})
     cluster.must("backup", backups)
@@ -77,7 +77,7 @@ def test_a_restore_warns_if_it_stalls_until_the_cluster_resumes_its_sources(clus
         until(lambda: states(cluster) == {"scores": "no_worker"})
         restore.send_signal(signal.SIGCONT)
         pipe.write(rows)
-    assert restore.wait() == 0, cluster.log("restore")
+    assert restore.wait() == 1, cluster.log("restore")
     remedy = f"--backup 1 --group {SCORES}@1 --overwrite"
     assert f"may have resumed the sources of {SCORES}@1" in cluster.log("restore") and remedy in cluster.log("restore")
 

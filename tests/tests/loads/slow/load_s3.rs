@@ -115,7 +115,7 @@ async fn a_killed_load_resumes(setup: &Setup) -> anyhow::Result<()> {
     setup.put("resume/part-0", csv(0..5_000, 3)).await?;
     setup.put("resume/part-1", csv(5_000..6_000, 3)).await?;
     let url = setup.s3.url("resume");
-    let proxy = Proxy::start(&setup.s3, "resume/part-0", 1).await?;
+    let proxy = Proxy::start(&setup.s3, "resume/part-0", 2).await?;
     let mut load = setup.load(&url, &[]).env("AWS_ENDPOINT_URL", &proxy.endpoint).spawn()?;
     proxy.until_held().await?;
     until("the first batch is written", async || {
@@ -132,7 +132,7 @@ async fn a_killed_load_resumes(setup: &Setup) -> anyhow::Result<()> {
 
 async fn a_replaced_object_stops_the_load(setup: &Setup) -> anyhow::Result<()> {
     setup.put("replaced.csv", csv(0..10, 4)).await?;
-    let proxy = Proxy::start(&setup.s3, "replaced.csv", 2).await?;
+    let proxy = Proxy::start(&setup.s3, "replaced.csv", 3).await?;
     let mut load = setup.load(&setup.s3.url("replaced.csv"), &[]);
     load.env("AWS_ENDPOINT_URL", &proxy.endpoint);
     let replace = async {
@@ -203,8 +203,8 @@ impl Setup {
     }
 }
 
-/// Pauses a load after it has read the rows of an object, by holding a HEAD request for it. The earlier ones open the
-/// object and, if it is the argument of the load, check that it is not a table.
+/// Pauses a load after it has sent the rows of an object, by holding a HEAD request for it. The earlier ones open the
+/// object, end the comparison of its rows and, if it is the argument of the load, check that it is not a table.
 struct Proxy {
     endpoint: String,
     server_port: u16,
