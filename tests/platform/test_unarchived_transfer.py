@@ -99,6 +99,34 @@ def test_rows_follow_moves_and_leave_the_old_nodes(rows: Rows) -> None:
     rows.check_archived_once()
 
 
+def test_rows_survive_compaction_a_restart_and_rebuilds_while_their_feature_group_is_dropped(rows: Rows) -> None:
+    rows.write_before_a_snapshot()
+    values = rows.write()[:BATCH_ROWS]
+    rows.cluster.must("drop", "group", FULL, "--yes")
+    flood_until_spooled(rows.cluster, *values)
+    rows.cluster.kill()
+    rows.cluster.up()
+    for node in OLD:
+        move(rows.cluster, node, node)
+    rows.cluster.must("rollback", FULL, "--dropped", "group")
+    rows.write()
+    rows.check_archived_once()
+
+
+@pytest.mark.parametrize("is_undone", [True, False])
+def test_a_split_keeps_the_rows_of_a_dropped_feature_group_unless_it_is_discarded(rows: Rows, is_undone: bool) -> None:
+    values = rows.write()[:BATCH_ROWS]
+    rows.cluster.must("drop", "group", FULL, "--yes")
+    rows.cluster.must("partition", "split", rows.cluster.first_partition(), "--wait", 120)
+    until(lambda: rows.holders(values) == set(OLD))
+    if is_undone:
+        rows.cluster.must("rollback", FULL, "--dropped", "group")
+        rows.check_archived_once()
+    else:
+        rows.cluster.must("rollback", FULL, "--discard", "dropped", "--yes")
+    until(lambda: not spooled(rows.cluster, values[0]))
+
+
 def test_rows_survive_rebuilds_in_place(rows: Rows) -> None:
     rows.write_before_a_snapshot()
     for node in OLD:

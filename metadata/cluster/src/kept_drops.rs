@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use stoa_catalog::Dropped;
+use stoa_protocol::about::Subject;
 use stoa_protocol::federation::FederationCommand;
 use stoa_protocol::kept_drop::{DropId, KEPT_DROPS_MAX, KeptDrop, KeptDropCommand, UndoDrop};
 use stoa_protocol::versions::EXACT_VERSION;
@@ -80,6 +81,7 @@ impl ClusterMetadata {
                 }
             }
         }
+        self.keep_takeovers(before);
         BTreeSet::from_iter(all.iter().map(|dropped| dropped.project()))
             .into_iter()
             .for_each(|of| self.limit_drops(of));
@@ -94,6 +96,9 @@ impl ClusterMetadata {
         let (catalog, mut context) = self.catalog_and_context();
         catalog.undo_drop(dropped, &mut context)?;
         self.prune_consumers();
+        if let Subject::Group(name) = &dropped.subject {
+            self.put_back_takeover(name, FeatureGroupId(dropped.id.number));
+        }
         let records = (&mut self.records, &mut self.loads);
         self.drop_records.put_back(dropped, records, &self.catalog, self.cluster_version)
     }

@@ -1,6 +1,6 @@
 //! The transitions of feature groups between online and [offline-only](stoa_protocol::offline).
 
-use stoa_catalog::Catalog;
+use stoa_catalog::{Catalog, DroppedGroup};
 use stoa_protocol::backup::{BackupCommand, FinishRestore};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::ExtensionMap;
@@ -45,6 +45,14 @@ impl ClusterMetadata {
         let groups = self.transitions().into_iter().filter_map(|(id, _)| Some(&self.catalog.group(id)?.group));
         let own = groups.filter(|group| self.catalog.is_primary(&group.project));
         own.filter(|group| self.unserved(group) == Some(Unserved::Emptying)).map(|group| group.id).collect()
+    }
+
+    /// The kept feature groups that served no reads at their drop, and so can have rows that are only in the logs.
+    pub fn kept_unserved(&self) -> impl Iterator<Item = &DroppedGroup> {
+        self.catalog.kept_groups().filter(|kept| {
+            let id = kept.known.group.id;
+            self.catalog.kept_drop(id.into()).is_some_and(|of| of.is_offline()) || self.transition(id).is_some()
+        })
     }
 
     /// Starts and ends transitions after a command has changed the catalog from `before`.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use stoa_catalog::KnownSource;
 use stoa_protocol::about::FullName;
-use stoa_protocol::restore_step::{HistoryTakeovers, PausedSource, RestoreStep};
+use stoa_protocol::restore_step::{HistoryTakeover, HistoryTakeovers, PausedSource, RestoreStep};
 use stoa_protocol::source::SOURCES_MAX;
 use stoa_protocol::source_status::SourceAction;
 use stoa_protocol::tagged::Tag;
@@ -16,6 +16,21 @@ pub(crate) const TAKEOVERS: Tag<HistoryTakeovers> = Tag::new(170);
 pub(crate) const PAUSED_SOURCES: Tag<PausedSources> = Tag::new(171);
 pub(crate) const SKIPPED_REBUILDS: Tag<SkippedRebuilds> = Tag::new(172);
 pub(crate) const UNDECIDED_TAKEOVERS: Tag<HistoryTakeovers> = Tag::new(173);
+pub(crate) const KEPT_TAKEOVERS: Tag<KeptTakeovers> = Tag::new(174);
+
+#[derive(Default)]
+pub(crate) struct KeptTakeovers {
+    all: Vec<KeptTakeover>,
+}
+stoa_protocol::wire_struct!(KeptTakeovers { all: list });
+
+/// The takeover that a feature group had at its drop.
+struct KeptTakeover {
+    group: FeatureGroupId,
+    is_confirmed: bool,
+    takeover: HistoryTakeover,
+}
+stoa_protocol::wire_struct!(KeptTakeover { group, is_confirmed, takeover });
 
 #[derive(Default)]
 pub(crate) struct PausedSources {
@@ -106,6 +121,36 @@ impl ClusterMetadata {
         self.store_takeovers(UNDECIDED_TAKEOVERS, undecided);
         self.store_takeovers(TAKEOVERS, confirmed);
         self.store_skipped_rebuilds(self.skipped_rebuilds());
+        let mut all = self.kept_takeovers();
+        all.retain(|kept| self.catalog.kept_group(kept.group).is_some());
+        self.fields.set(KEPT_TAKEOVERS, (!all.is_empty()).then_some(&KeptTakeovers { all }));
+    }
+
+    /// Copies the takeovers of the feature groups that were dropped since `before`.
+    pub(crate) fn keep_takeovers(&mut self, before: &Self) {
+        let mut all = self.kept_takeovers();
+        for (is_confirmed, takeovers) in [(true, before.takeovers()), (false, before.undecided_takeovers())] {
+            for takeover in takeovers.all {
+                let group = before.group_id(&takeover.group).filter(|id| self.catalog.kept_group(*id).is_some());
+                all.extend(group.map(|group| KeptTakeover { group, is_confirmed, takeover }));
+            }
+        }
+        self.fields.set(KEPT_TAKEOVERS, (!all.is_empty()).then_some(&KeptTakeovers { all }));
+    }
+
+    /// Gives a feature group whose drop was undone its own takeover, in place of that of a successor.
+    pub(crate) fn put_back_takeover(&mut self, name: &FullName, id: FeatureGroupId) {
+        let lists = [(true, TAKEOVERS, self.takeovers()), (false, UNDECIDED_TAKEOVERS, self.undecided_takeovers())];
+        for (is_confirmed, tag, mut takeovers) in lists {
+            takeovers.all.retain(|of| of.group != *name);
+            let own = self.kept_takeovers().into_iter().filter(|of| (of.group, of.is_confirmed) == (id, is_confirmed));
+            takeovers.all.extend(own.map(|kept| kept.takeover));
+            self.store_takeovers(tag, takeovers);
+        }
+    }
+
+    fn kept_takeovers(&self) -> Vec<KeptTakeover> {
+        self.fields.value(KEPT_TAKEOVERS).ok().flatten().unwrap_or_default().all
     }
 
     /// Removes and returns the matching records. The sources stay as they are.
@@ -181,12 +226,13 @@ impl ClusterMetadata {
 mod tests {
     use stoa_protocol::backup::{BackupCommand, FinishRestore, RestoreSource};
     use stoa_protocol::catalog::Definition;
+    use stoa_protocol::change::ChangeRequest;
     use stoa_protocol::generation::GenerationCommand;
     use stoa_protocol::history::{HistoryDefinition, HistorySetting};
-    use stoa_protocol::restore_step::HistoryTakeover;
+    use stoa_protocol::kept_drop::KeptDropCommand;
     use stoa_protocol::source::StartPosition;
     use stoa_protocol::source_status::{Checkpoint, SourceControl};
-    use stoa_protocol::versions::{RECOVERY_VERSION, UNDECIDED_TAKEOVERS_VERSION};
+    use stoa_protocol::versions::{EXACT_VERSION, RECOVERY_VERSION, UNDECIDED_TAKEOVERS_VERSION};
     use stoa_protocol::{ClusterId, Wire};
 
     use super::*;
@@ -274,6 +320,35 @@ mod tests {
             let (undecided, confirmed) = (state.undecided_takeovers().all.len(), state.takeovers().all.len());
             assert_eq!([undecided, confirmed, state.skipped_rebuilds().len()], expected, "{command:?}");
             assert_eq!(ClusterMetadata::from_bytes(&state.to_bytes()).as_ref(), Ok(&state));
+        }
+    }
+
+    #[test]
+    fn a_takeover_comes_back_with_its_own_feature_group_only() {
+        let takeovers = HistoryTakeovers::from_iter([HistoryTakeover::new(name(), ClusterId(7), 1)]);
+        let (offer, confirm) =
+            (RestoreStep::OfferTakeovers(takeovers.clone()), RestoreStep::ConfirmTakeovers(takeovers));
+        for (recorded, expected) in [(offer, [1, 0]), (confirm, [0, 1])] {
+            let mut state = ClusterMetadata { cluster_version: EXACT_VERSION, ..with_source(StartPosition::Latest) };
+            let old = state.group_id(&name()).unwrap();
+            let group = Definition::Group(state.catalog.group(old).unwrap().definition.clone());
+            let gone = vec![Definition::Source(status(&state).definition).id(), group.id()];
+            let history = Definition::History(HistoryDefinition { group: name(), setting: HistorySetting::On });
+            let define = MetadataCommand::Define(Definitions { definitions: vec![group, history] });
+            let drop = MetadataCommand::Change(ChangeRequest { definitions: vec![], gone, seen: vec![] });
+            for command in [&define, &step(recorded, 9), &drop, &define] {
+                state.apply(command).unwrap();
+            }
+            let counts = |of: &ClusterMetadata| [of.undecided_takeovers().all.len(), of.takeovers().all.len()];
+            assert_eq!(counts(&state), [0, 0]);
+            let new = state.group_id(&name()).unwrap();
+            for (id, expected) in [(old, expected), (new, [0, 0]), (old, expected)] {
+                let undo = state.describe_drop(state.find_drop(id.into()).unwrap(), 0).undo;
+                state.apply(&MetadataCommand::KeptDrop(KeptDropCommand::Undo(undo))).unwrap();
+                assert_eq!(counts(&state), expected);
+                assert_eq!(ClusterMetadata::from_bytes(&state.to_bytes()).as_ref(), Ok(&state));
+            }
+            assert!(state.kept_takeovers().is_empty());
         }
     }
 

@@ -6,6 +6,7 @@ use imbl::ordmap::DiffItem;
 use stoa_protocol::about::Subject;
 use stoa_protocol::codec::{DecodeError, Reader, get_list};
 use stoa_protocol::erasure::Salt;
+use stoa_protocol::extension::options::OfflineOnly;
 use stoa_protocol::kept_drop::DropId;
 use stoa_protocol::logging::log_name;
 use stoa_protocol::{FeatureGroup, FeatureGroupId, MapVersion};
@@ -128,7 +129,19 @@ impl Catalog {
     }
 }
 
+impl DroppedGroup {
+    /// The current generation, after the earlier ones whose changes an archiver may still need.
+    pub fn logged_generations(&self) -> impl Iterator<Item = &FeatureGroup> {
+        self.generations.iter().flat_map(|known| &known.discarded).chain([&self.known.group])
+    }
+}
+
 impl Dropped {
+    /// Whether it is an offline-only feature group.
+    pub fn is_offline(&self) -> bool {
+        self.extensions.has::<OfflineOnly>()
+    }
+
     /// Its project.
     pub fn project(&self) -> &str {
         self.subject.project().unwrap_or_default()

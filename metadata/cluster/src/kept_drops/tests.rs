@@ -1,5 +1,5 @@
 use stoa_catalog::Principal;
-use stoa_protocol::about::{About, AboutFeature, DefinitionId, FullName, Subject};
+use stoa_protocol::about::{About, AboutFeature, DefinitionId, FullName};
 use stoa_protocol::access::Access;
 use stoa_protocol::catalog::{
     Definition, GrantDefinition, GroupDefinition, ProjectDefinition, ViewDefinition, ViewFeatureDefinition,

@@ -225,6 +225,7 @@ impl Wire for ClusterMetadata {
         state.fields.value(crate::rebuilds::REBUILDS)?;
         state.fields.value(crate::restore_steps::TAKEOVERS)?;
         state.fields.value(crate::restore_steps::UNDECIDED_TAKEOVERS)?;
+        state.fields.value(crate::restore_steps::KEPT_TAKEOVERS)?;
         state.fields.value(crate::restore_steps::PAUSED_SOURCES)?;
         state.fields.value(crate::restore_steps::SKIPPED_REBUILDS)?;
         state.fields.value(crate::corrections::CORRECTIONS)?;

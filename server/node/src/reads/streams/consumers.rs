@@ -25,6 +25,7 @@ use stoa_raft::metadata::consumers::Register;
 use stoa_raft::metadata::{ClusterMetadata, MetadataCommand};
 
 use super::ChangeStreams;
+use super::kept_drops::{defined_or_kept, placeholder_id, placeholders};
 use crate::access::{group_to_consume, known_group};
 use crate::context::lock;
 use crate::context::request_limits::STREAM_REQUESTS_MAX;
@@ -131,7 +132,10 @@ impl ChangeStreams {
             // After a recovery or a rollback, its indexes may refer to entries that the consumer has not seen.
             return Ok(Vec::new());
         }
-        lock(&self.consumers.acknowledged).insert(consumer.id, Arc::new(position));
+        let position = Arc::new(position);
+        let placeholder = is_archiver(&state, consumer).then(|| placeholder_id(consumer.group));
+        lock(&self.consumers.acknowledged)
+            .extend(placeholder.into_iter().chain([consumer.id]).map(|id| (id, position.clone())));
         lock(&self.consumers.stalled_since).remove(&consumer.id);
         if state.catalog.group(consumer.group).is_some_and(|known| state.catalog.is_offline(&known.group)) {
             self.measure_room(&state);
@@ -145,14 +149,18 @@ impl ChangeStreams {
         if let Err(error) = self.trim_spool(&state).await {
             tracing::debug!(%error, "cannot remove archived rows from the spool");
         }
-        let are_any = !state.followers.is_empty() && !planted!(HoldNothing);
+        let placeholders = Vec::from_iter(placeholders(&state).map(|(consumer, _)| consumer));
+        let are_any = !(state.followers.is_empty() && placeholders.is_empty() || planted!(HoldNothing));
         if !self.consumers.were_any.swap(are_any, Ordering::Relaxed) && !are_any {
             return;
         }
-        lock(&self.consumers.acknowledged).retain(|id, _| state.followers.binary_search_by_key(id, |of| of.id).is_ok());
+        lock(&self.consumers.acknowledged).retain(|id, position| match *id == placeholder_id(position.group) {
+            true => defined_or_kept(&state, position.group).is_some(),
+            false => state.followers.binary_search_by_key(id, |of| of.id).is_ok(),
+        });
         let (marks, bytes_max) = (state.log_marks(), self.retained_bytes_max());
         let (mut retention, mut preferred) = (Retention::new(), Retention::new());
-        for consumer in &state.followers {
+        for consumer in state.followers.iter().chain(&placeholders) {
             let own = self.retention_for(&state, &marks, consumer);
             // Loads wait for an archiver that keeps up, so a stopped consumer must not displace the archiver's entries.
             let limit = consumer.hold_bytes.min(bytes_max);
@@ -293,13 +301,13 @@ fn may_manage(state: &ClusterMetadata, who: &Principal, group: FeatureGroupId) -
 }
 
 fn start_of(state: &ClusterMetadata, group: FeatureGroupId) -> Option<ChangePosition> {
-    let set = state.map.set(state.catalog.group(group)?.group.set)?;
+    let set = state.map.set(defined_or_kept(state, group)?.set)?;
     Some(ChangePosition::start(state.map.cluster, group, set))
 }
 
 /// Whether `stoa recover` has replaced the logs of a position.
 fn predates_recovery(state: &ClusterMetadata, position: &ChangePosition) -> bool {
-    let set = state.catalog.group(position.group).and_then(|known| state.map.set(known.group.set));
+    let set = defined_or_kept(state, position.group).and_then(|group| state.map.set(group.set));
     position.cluster == state.map.cluster && set.is_some_and(|set| position.set_incarnation() < set.incarnation)
 }
 

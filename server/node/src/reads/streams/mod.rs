@@ -6,12 +6,14 @@
 
 mod consumers;
 mod history;
+mod kept_drops;
 mod marks;
 mod scan;
 mod spool;
 mod transfer;
 mod unarchived;
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -101,7 +103,13 @@ impl ChangeStreams {
             let state = self.ctx.state();
             let who = self.access.gate.who(from, &caller, &state.catalog)?;
             let (old, current) = discarded(&state, (&caller, &who)).filter(|(old, _)| old.id == request.group).unzip();
-            let group = &*group_to_stream(&state, (&caller, &who), current.unwrap_or(request.group))?;
+            // Other replicas copy the unarchived rows of a kept drop.
+            let kept = if who == Principal::Node { kept_drops::kept_generation(&state, request.group) } else { None };
+            let group = match kept {
+                Some(kept) => Cow::Borrowed(kept),
+                None => group_to_stream(&state, (&caller, &who), current.unwrap_or(request.group))?,
+            };
+            let group = &*group;
             let logged = old.as_ref().unwrap_or(group);
             let is_mirror = matches!(who, Principal::Cluster(_));
             if is_mirror {

@@ -147,9 +147,9 @@ impl ChangeStreams {
         let (state, mut missing) = (self.ctx.state(), Vec::new());
         let marks = state.log_marks();
         for (archiver, current) in offline_archivers(&state) {
-            let generations = self.unarchived_generations(&state, archiver, current).into_iter();
+            let generations = self.unarchived_generations(&state, &archiver, current).into_iter();
             let generations = Vec::from_iter(generations.filter(|group| group.set == current.set).map(Arc::new));
-            for (partition, (hosted, after)) in self.unacknowledged(&state, &marks, archiver) {
+            for (partition, (hosted, after)) in self.unacknowledged(&state, &marks, &archiver) {
                 let Some(Target { through, leader }) = target_for(&hosted) else { continue };
                 let through = seal_index(&state, partition).map_or(through, |seal| seal.min(through));
                 for group in &generations {

@@ -3,6 +3,7 @@
 //! Those rows are only in the log, which other writes can fill. Before entries leave the log, their unarchived batches
 //! are therefore copied to the [spool](super::spool). Writers wait once their budget is used up, which bounds both.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
@@ -13,10 +14,11 @@ use stoa_protocol::{FeatureGroup, FeatureGroupId, LogIndex, PartitionId};
 use stoa_raft::metadata::ClusterMetadata;
 use stoa_raft::{ChangeScan, ReplicaMarker};
 
-use super::ChangeStreams;
 use super::consumers::{Retention, appended_bytes, is_archiver};
 use super::history::BACKLOG_BYTES_MIN;
+use super::kept_drops::{kept_generation, placeholders};
 use super::spool::Stream;
+use super::{ChangeStreams, seal_index};
 use crate::replicas::HostedReplica;
 use crate::writes::erasure_filter::Filter;
 use crate::writes::unarchived::Room;
@@ -38,7 +40,8 @@ impl ChangeStreams {
             return unsaved;
         }
         let (_writing, marks) = (self.spool.writing.lock().await, state.log_marks());
-        for (consumer, current) in offline_archivers(&state) {
+        for (consumer, current) in Vec::from_iter(offline_archivers(&state)) {
+            let (consumer, is_kept) = (&*consumer, state.catalog.kept_group(current.id).is_some());
             // No budget limits the writes of a feature group that is online again.
             let files = self.spool.all().into_iter().filter(|segment| segment.stream.group == current.id);
             if !state.catalog.is_offline(current) && files.map(|of| of.bytes).sum::<u64>() > RETAINED_BYTES_MAX {
@@ -47,7 +50,11 @@ impl ChangeStreams {
             let generations = self.unarchived_generations(&state, consumer, current);
             for (partition, (hosted, after)) in self.unacknowledged(&state, &marks, consumer) {
                 let after = after.max(hosted.replica.changes_begin());
-                let Some(through) = compacted(partition).filter(|through| *through > after) else { continue };
+                // Nothing acknowledges a kept drop's entries, so only the spool can show that a split leaves it no rows.
+                let sealed = seal_index(&state, partition).filter(|_| is_kept);
+                let Some(through) = compacted(partition).max(sealed).filter(|through| *through > after) else {
+                    continue;
+                };
                 for group in &generations {
                     let stream = stream_of(&state, group, partition);
                     let saved = || self.spool.after(stream, after).last().map_or(after, |last| last.through);
@@ -75,9 +82,9 @@ impl ChangeStreams {
     pub(crate) fn has_unarchived_rows(&self, state: &ClusterMetadata, partition: PartitionId) -> bool {
         let marks = state.log_marks();
         offline_archivers(state).any(|(consumer, current)| {
-            let mut backlog = self.unacknowledged(state, &marks, consumer);
+            let mut backlog = self.unacknowledged(state, &marks, &consumer);
             backlog.retain(|id, _| *id == partition);
-            let generations = self.unarchived_generations(state, consumer, current);
+            let generations = self.unarchived_generations(state, &consumer, current);
             generations.iter().any(|group| self.unarchived_bytes(state, group, backlog.clone()) > 0)
         })
     }
@@ -89,8 +96,13 @@ impl ChangeStreams {
         archiver: &Consumer,
         current: &FeatureGroup,
     ) -> Vec<FeatureGroup> {
-        let generations =
-            state.catalog.generations(current.id).filter(|_| !self.is_at_generation(archiver, current.id));
+        if self.is_at_generation(archiver, current.id) {
+            return vec![current.clone()];
+        }
+        if let Some(kept) = state.catalog.kept_group(current.id) {
+            return kept.logged_generations().cloned().collect();
+        }
+        let generations = state.catalog.generations(current.id);
         let retired = BTreeSet::from_iter(generations.iter().flat_map(|of| &of.switches).map(|switch| switch.from));
         let retired = retired.into_iter().filter(|id| *id != current.id).filter_map(|id| generation(state, id));
         retired.chain([current.clone()]).collect()
@@ -190,6 +202,7 @@ impl ChangeStreams {
                 shared.entry(group.set).and_modify(|least| *least = smaller(*least, left)).or_insert(left);
             }
             for (consumer, group) in offline_archivers(state) {
+                let consumer = &*consumer;
                 let used = self.unarchived_bytes(state, group, self.unacknowledged(state, &marks, consumer));
                 let own = room(if group.is_log() { LOG_EIGHTHS } else { OFFLINE_EIGHTHS }, used, consumer);
                 let others = shared.get(&group.set).filter(|_| group.is_log());
@@ -250,24 +263,28 @@ impl ChangeStreams {
     pub(super) fn is_needed(&self, state: &ClusterMetadata, stream: Stream, through: LogIndex) -> bool {
         // A node that has lost its copy of the metadata knows no feature groups at first.
         let current = state.catalog.current_generation(stream.group);
-        let Some(known) = state.catalog.group(current) else { return !state.is_deleted(stream.group) };
+        let Some(known) = state.catalog.group(current) else {
+            return !state.was_dropped(stream.group) || kept_generation(state, stream.group).is_some();
+        };
         let archiver = state.consumers_of(current).find(|consumer| is_archiver(state, consumer));
         stream.incarnation >= stream_of(state, &known.group, stream.partition).incarnation
             && archiver.is_some_and(|archiver| !self.has_acknowledged(state, archiver, stream.partition, through))
     }
 }
 
-/// The archivers that may lack rows which are in no store. That includes those of groups that await their refill.
-pub(super) fn offline_archivers(state: &ClusterMetadata) -> impl Iterator<Item = (&Consumer, &FeatureGroup)> {
+/// The archivers that may lack rows which are in no store. That includes those of groups that await their refill,
+/// and the [placeholders](super::kept_drops) of kept drops.
+pub(super) fn offline_archivers(state: &ClusterMetadata) -> impl Iterator<Item = (Cow<'_, Consumer>, &FeatureGroup)> {
     let archivers = state.followers.iter().filter(|consumer| is_archiver(state, consumer));
     let groups = archivers.filter_map(|consumer| Some((consumer, &state.catalog.group(consumer.group)?.group)));
-    groups.filter(|(_, group)| state.unserved(group).is_some())
+    let unserved = groups.filter(|(_, group)| state.unserved(group).is_some());
+    let kept = placeholders(state).map(|(consumer, group)| (Cow::Owned(consumer), group));
+    unserved.map(|(consumer, group)| (Cow::Borrowed(consumer), group)).chain(kept)
 }
 
 fn generation(state: &ClusterMetadata, id: FeatureGroupId) -> Option<FeatureGroup> {
-    let kept = state.catalog.kept_group(id).map(|dropped| &dropped.known);
-    let stored = state.catalog.stored_group(id).or(kept).map(|known| known.group.clone());
-    stored.or_else(|| Some(state.catalog.discarded(id)?.0))
+    let stored = state.catalog.stored_group(id).map(|known| &known.group).or_else(|| kept_generation(state, id));
+    stored.cloned().or_else(|| Some(state.catalog.discarded(id)?.0))
 }
 
 pub(super) fn stream_of(state: &ClusterMetadata, group: &FeatureGroup, partition: PartitionId) -> Stream {
