@@ -71,6 +71,7 @@ pub use admin::{
     nodes::ClusterMemory,
     sample::Sample,
     statistics::Statistics,
+    undo_plan::UndoPlan,
     usage::Usage,
 };
 pub use cluster::client::Client;

@@ -10,7 +10,8 @@ use pyo3::prelude::*;
 use serde_json::json;
 use stoa_client::{ConsequenceKind, Droppable};
 use stoa_definitions::{
-    Applied, ConsequenceJson, Delete, Input, REVIEW_DEADLINE, confirm_clusters, confirm_nodes, load_inputs,
+    Applied, ConsequenceJson, Delete, Input, KeptDropJson, REVIEW_DEADLINE, confirm_clusters, confirm_nodes,
+    load_inputs, rebuilds_before_apply,
 };
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
@@ -76,9 +77,21 @@ impl Catalog {
         Ok((json!(planned.changes.list()).to_string(), planned.warnings))
     }
 
-    fn apply(&self, py: Python<'_>, request: Request, accept: Vec<String>) -> PyResult<(Summary, Vec<String>)> {
+    /// First calls `rebuild` with the JSON job of each rebuild that the definitions need.
+    fn apply(
+        &self,
+        py: Python<'_>,
+        request: Request,
+        accept: Vec<String>,
+        rebuild: &Bound<'_, PyAny>,
+    ) -> PyResult<(Summary, Vec<String>)> {
         let (Connection { client, engine }, (wanted, delete)) = (self.0.get(), request.load(py, self.0.get())?);
-        let client = client.accepting(accepted(&accept)?);
+        let accepted = accepted(&accept)?;
+        let rebuilds = Box::pin(rebuilds_before_apply(client, &wanted, delete, accepted));
+        for job in engine.wait(py, rebuilds)?.map_err(of_chain)? {
+            rebuild.call1((job.to_string(),))?;
+        }
+        let client = client.accepting(accepted);
         let Applied { defined, unchanged, deleted, losses, consequences, version, mut warnings, .. } =
             engine.wait(py, Box::pin(stoa_definitions::apply(&client, wanted, delete)))?.map_err(of_chain)?;
         let clusters = self.confirm(py, &mut warnings)?;
@@ -104,6 +117,14 @@ impl Catalog {
         Ok(source.to_string())
     }
 
+    /// Returns a project's kept drops as JSON.
+    fn kept_drops(&self, py: Python<'_>, project: &str) -> PyResult<String> {
+        let Connection { client, engine } = self.0.get();
+        let list = async { client.for_project(project).await?.kept_drops(Some(project), DROP_DEADLINE).await };
+        let all = engine.wait(py, Box::pin(list))?.map_err(of_admin)?;
+        Ok(json!(Vec::from_iter(all.iter().map(KeptDropJson::from))).to_string())
+    }
+
     /// Returns the consequences as JSON.
     fn drop(&self, py: Python<'_>, request: DropRequest) -> PyResult<(String, Vec<String>)> {
         let DropRequest { kind, name, to, if_unused, dry_run, accept } = request;
@@ -124,7 +145,6 @@ impl Catalog {
         let client = client.accepting(if if_unused { named.and(ConsequenceKind::DeleteRows) } else { named });
         let assessment = engine.wait(py, Box::pin(client.assess_drop(&what, REVIEW_DEADLINE)))?.map_err(of_admin)?;
         let mut warnings = assessment.review.warnings.clone();
-        warnings.extend(assessment.restart_warning().filter(|_| if_unused));
         if dry_run {
             assessment.failure.clone().map_or(Ok(()), Err).map_err(of_admin)?;
         } else {

@@ -125,8 +125,9 @@ async function storedRows(group) {
 async function drop({ kind, name }) {
   const warning =
     kind === "group"
-      ? `This deletes the feature group and ${await storedRows(name)}. It cannot be undone.`
+      ? `This deletes the feature group and ${await storedRows(name)}.`
       : "This deletes the view. The rows of its feature groups are kept.";
   const yaml = await exported({ kind, name });
-  return removal({ name, warning, yaml, path: `${kind}s/${name}`, next: `#/project/${name.split("/")[0]}` });
+  const undo = "For a day, you can undo it in the Definition tab of the project.";
+  return removal({ name, warning: `${warning} ${undo}`, yaml, path: `${kind}s/${name}`, next: `#/project/${name.split("/")[0]}` });
 }

@@ -9,8 +9,8 @@ import { healthPanel } from "./health.js";
 import { later, refresh } from "./loading.js";
 import { newView } from "./new-view.js";
 import { findProject } from "./owners.js";
-import { badge, button, code, empty, heading, link, longTable, note, pairs, section, table } from "./parts.js";
-import { editor, removal, review, sendChange } from "./review.js";
+import { badge, button, code, empty, heading, link, longTable, note, pairs, section, table, toast } from "./parts.js";
+import { editor, removal, review, sendChange, sendOnceAccepted } from "./review.js";
 import { tabs } from "./tabs.js";
 
 export function changePage() {
@@ -50,12 +50,14 @@ export async function projectPage(name) {
   const cluster = finds?.found[0]?.cluster;
   const project = await findProject(name).catch(() => undefined);
   const overview = () => [healthPanel({ project: name }), section("Feature groups and views", contents("project", name))];
-  const definition = () =>
+  const definition = () => [
     section(
       "Definition",
       later(() => exported(which).then(code)),
       isOwner && action("Edit YAML", () => editor(which)),
-    );
+    ),
+    isOwner && section("Recent drops", drops(name)),
+  ];
   const access = () => [section("API keys", keys(name)), section("Grants", grants(name))];
   return [
     h(
@@ -92,6 +94,31 @@ function contents(filter, name) {
     return found.length
       ? [results(found), filterLink(filter, name, `Search all of ${name}`)]
       : empty("Nothing to show", "No feature groups or views are visible to you.");
+  });
+}
+
+/** @param {string} project */
+function drops(project) {
+  /** @param {KeptDrop} drop */
+  function undo({ kind, name }) {
+    const effect =
+      kind === "group"
+        ? "with its rows. Apply its grants and sources again. A feature group that has taken its name is dropped."
+        : "with its named training sets. Bring back its feature groups first.";
+    return form(note(`This brings back ${name} ${effect}`), "Bring back", () =>
+      sendOnceAccepted(`${kind}s/${name}/undo-drop`, { method: "POST" }, () => {
+        toast("Brought back");
+        refresh(`#/${kind}/${name}`);
+      }),
+    );
+  }
+  return later(async () => {
+    /** @type {{drops: KeptDrop[]}} */
+    const { drops } = await ask(`projects/${project}/drops`);
+    // An undo applies to the last drop of a name.
+    const last = [...Map.groupBy(drops, ({ definition }) => definition).values()].map(([drop]) => drop);
+    const rows = last.map((drop) => [drop.definition, drop.dropped, action("Undo drop", () => undo(drop))]);
+    return rows.length ? table(["Definition", "Dropped", "Action"], rows) : note("Nothing was dropped in the last day.");
   });
 }
 

@@ -32,7 +32,7 @@ export async function sendChange(path, init) {
 /** Sends a change. If it is refused for its consequences, returns them with a button that accepts their kinds.
  * @param {string} path @param {RequestInit} init @param {() => void} done @param {string[]} [accepted]
  * @returns {Promise<Child | void>} */
-async function sendOnceAccepted(path, init, done, accepted = []) {
+export async function sendOnceAccepted(path, init, done, accepted = []) {
   try {
     await sendChange(accepted.length ? `${path}?accept=${accepted.join(",")}` : path, init);
   } catch (error) {
@@ -98,7 +98,7 @@ export function removal({ name, yaml, path, warning, next }) {
   return [
     note(warning),
     difference(yaml.trimEnd().replace(/^/gm, "- ")),
-    form(field(`Type ${name} to confirm`, "typed", { required: true }), "Drop permanently", drop),
+    form(field(`Type ${name} to confirm`, "typed", { required: true }), "Confirm drop", drop),
   ];
 }
 

@@ -57,6 +57,7 @@ type Lineage = Gathered & { name: string; above: Link[]; below: Link[]; clusters
 type ReadAnswer = { complete: boolean; rows: { values: Row; status: Record<string, string> }[] };
 type Consequence = { kind: string; subject: string; count: Maybe; message: string };
 type Plan = { changes: { action: string; name: string }[]; text: string; warnings?: string[] };
+type KeptDrop = { kind: string; name: string; definition: string; dropped: string };
 type ApiKey = { name: string; prefix: string; role: string; expires: string | null; secret: string | null };
 type Member = { node: number; health: Health; trouble: string | null; rows: Maybe };
 type ClusterNode = Member & {

@@ -32,6 +32,8 @@ QUERIES = {
     "list_histories": {},
     "get_data_health": {"group": f"{PROJECT}/{NAME}"},
     "list_erasures": {},
+    "undo_group_drop": {},
+    "undo_view_drop": {},
     "group_lineage": {"feature": "title"},
 }
 turns: Counter[tuple[str, bool]] = Counter()
@@ -114,6 +116,11 @@ def spare_the_fixtures(case: Case, operation: str) -> None:
     elif operation in ("drop_view", "drop_group") and path["name"] == NAME:
         make("/v1/definitions/apply", view(spare) if operation == "drop_view" else group(spare))
         path["name"] = f"{spare}@1"
+    elif operation in ("undo_view_drop", "undo_group_drop") and path["name"] == NAME:
+        kind = operation.split("_")[1]
+        make("/v1/definitions/apply", view(spare) if kind == "view" else group(spare))
+        make(f"/v1/{kind}s/{PROJECT}/{spare}@1", method="DELETE")
+        path["name"] = f"{spare}@1"
     elif operation == "drop_source" and path["source"] == SOURCE:
         make("/v1/definitions/apply", source(spare))
         path["source"] = spare
@@ -122,8 +129,8 @@ def spare_the_fixtures(case: Case, operation: str) -> None:
         path["name"] = f"{spare}@1"
 
 
-def make(path: str, *documents: dict[str, Any]) -> requests.Response:
+def make(path: str, *documents: dict[str, Any], method: str = "POST") -> requests.Response:
     body, headers = "\n---\n".join(map(json.dumps, documents)), {"Authorization": f"Bearer {KEY}"}
-    answer = requests.post(os.environ["STOA_URL"] + path, body, headers=headers, timeout=60)
+    answer = requests.request(method, os.environ["STOA_URL"] + path, data=body, headers=headers, timeout=60)
     assert answer.ok, answer.text
     return answer

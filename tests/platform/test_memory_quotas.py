@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -273,9 +274,14 @@ def test_a_dropped_feature_group_gives_way_to_the_quota_only_once_it_is_discarde
     overfill(shared, f"{name}/large", 3)
     assert verdict(shared, rows) == 429
     assert "--discard dropped" in shared.must("drop", "group", f"{name}/large@1", "--yes")
-    assert "--discard dropped" in shared.try_write(rows, {1: 1}).body
     assert f"{name}/large@1 (dropped)" in shared.must("quotas")
-    shared.must("rollback", f"{name}/large@1", "--discard", "dropped", "--yes")
+    with pytest.raises(stoa.StoaError) as refused:
+        shared.client().group(f"{rows}@1").write({"customer_id": [1], "at": [ago()], "n": [1]})
+    loads = [shared.load(rows, range(10), WIDTH, *options).output for options in ([], ["--replace"])]
+    for refusal in (shared.try_write(rows, {1: 1}).body, str(refused.value), *loads):
+        remedy = re.search(rf"`stoa (rollback {name}/large@1 --discard [^`]+)`", refusal)
+        assert remedy, refusal
+    shared.must(*remedy[1].split())
     accepts(shared, rows)
 
 

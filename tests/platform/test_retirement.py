@@ -262,7 +262,7 @@ def test_a_drop_is_refused_until_each_kind_of_its_consequences_is_accepted(share
     saved = team.save_training_set()
     expect("view", saved, if_unused=True)
     shared.must("drop", "training-set", saved)
-    expect("view", "does not know who read from it before", if_unused=True, is_dropped=True)
+    expect("view", "", if_unused=True, is_dropped=True)
 
     shared.apply(team.view)
     team.serve()

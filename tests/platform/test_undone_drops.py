@@ -4,6 +4,7 @@ import itertools
 import json
 import os
 import re
+import signal
 
 import pytest
 
@@ -82,6 +83,44 @@ def test_a_reverted_deployment_gets_its_rows_back_and_only_owners_decide_that(cl
     assert "no such drop" in cluster.run(*commands[0]).output and kept(cluster) == []
 
 
+def test_http_and_python_list_drops_and_http_undoes_them(cluster: Cluster) -> None:
+    cluster.apply(project("shop"), CUSTOMER, *table(SCORES))
+    cluster.write(SCORES, ROWS)
+    drop(cluster, SCORES)
+    cluster.apply(table(SCORES)[0])
+    cluster.write(SCORES, {1: -1})
+    listed = [(one["kind"], one["name"]) for one in json.loads(cluster.http("/v1/projects/shop/drops").body)["drops"]]
+    assert listed == [("group", f"{SCORES}@1"), ("view", f"{SCORES}@1")]
+    assert [(one.kind, one.name) for one in cluster.client().kept_drops("shop")] == listed
+
+    undo_group, undo_view = (f"/v1/{kind}/{SCORES}@1/undo-drop" for kind in ("groups", "views"))
+    assert cluster.http(undo_view, {}, cluster.key("nightly", "shop", "writer")).status == 403
+    assert json.loads(cluster.http(undo_group, {}).body)["code"] == "Unaccepted"
+    assert [cluster.http(path, {}).status for path in (f"{undo_group}?accept=delete-rows", undo_view)] == [204, 204]
+    assert cluster.read(SCORES, ROWS) == list(ROWS.values())
+    assert cluster.http(undo_view, {}).status == 404
+
+
+@pytest.mark.full
+def test_readers_survive_restarts_and_replacements(cluster: Cluster) -> None:
+    cluster.apply(project("shop"), CUSTOMER, *table(SCORES, features=WIDE), *table(ORDERS), *table("shop/unread"))
+    cluster.write(SCORES, ROWS)
+    cluster.must("drop", "view", f"{SCORES}@1")
+    cluster.must("dump", f"{SCORES}@1", "scores.parquet")
+    assert cluster.load(SCORES, ROWS, 1, "--replace").code == 0
+    until(lambda: [file for file in cluster.dir.glob("node-*/**/readers") if SCORES.encode() in file.read_bytes()])
+    # Only the shutdown can save this one.
+    cluster.read(ORDERS, [1])
+    cluster.kill(by=signal.SIGTERM)
+    cluster.up()
+    cluster.kill()
+    cluster.up()
+    cluster.must("drop", "view", "shop/unread@1")
+    for command in (("drop", "view", f"{ORDERS}@1"), ("drop", "group", f"{SCORES}@1")):
+        assert re.search(r"breaks its recent readers: \S+ \(\d+ s ago\)", cluster.run(*command).output)
+        assert cluster.accepting(*command).code == 0
+
+
 @pytest.mark.full
 def test_kept_rows_survive_a_split_and_a_restart(cluster: Cluster) -> None:
     cluster.apply(project("shop"), CUSTOMER, *table(SCORES), *table(ORDERS))
@@ -154,6 +193,13 @@ def test_a_federation_undoes_a_drop_where_the_rows_are(federation: tuple[Cluster
     home.apply(*table(SCORES))
     mirror.reads(SCORES, {1: "not_found"})
     follow(home, commands)
+    for cluster in federation:
+        cluster.reads(SCORES, ROWS)
+
+    drop(home, SCORES)
+    assert len(json.loads(home.http("/v1/projects/shop/drops").body)["drops"]) >= 2
+    for kind in ("groups", "views"):
+        assert (response := home.http(f"/v1/{kind}/{SCORES}@1/undo-drop", {})).status == 204, response
     for cluster in federation:
         cluster.reads(SCORES, ROWS)
     until(lambda: home.run("federation", "status"), lambda result: result.code == 0)

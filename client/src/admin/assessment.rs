@@ -43,11 +43,6 @@ impl Assessment {
         !self.measurements.has_failed_count
     }
 
-    /// A warning if a node has started so recently that it may have forgotten a recent reader.
-    pub fn restart_warning(&self) -> Option<String> {
-        self.measurements.restart_warning()
-    }
-
     /// Checks that the client which made the assessment may make the change.
     ///
     /// # Errors
@@ -61,7 +56,7 @@ impl Assessment {
 }
 
 impl<T: Transport> Client<T> {
-    /// A handle whose changes of definitions and drops may have these kinds of consequences, and no others.
+    /// A handle whose changes of definitions, drops, rebuilds and rollbacks may have these kinds of consequences, and no others.
     ///
     /// ```no_run
     /// # use stoa_client::{Client, ConsequenceKind, Droppable};
@@ -106,7 +101,7 @@ impl<T: Transport> Client<T> {
         assessment
     }
 
-    /// Sends a request that changes definitions. If the cluster finds hazards in it, they are measured, and it is sent
+    /// Sends a request that can have hazards. If the cluster finds hazards in it, they are measured, and it is sent
     /// again unless one has a consequence that is not accepted. `to_review` returns the same change.
     pub(super) async fn ask_to_change<A: Wire + Send>(
         &self,

@@ -41,7 +41,7 @@ impl<T: Transport> Client<T> {
     /// Drops something from the catalog, which frees its name for any kind of definition. After a lost response the
     /// call is retried, and never drops a newer object with the same name.
     ///
-    /// From cluster version 25 on, [`Client::undo_drop`] brings back a view or feature group for a day.
+    /// From cluster version 25 on, [`Client::plan_undo`] brings back a view or feature group for a day.
     ///
     /// It waits up to a second for every node to apply the drop. [`Client::unconfirmed_nodes`] lists any that have not.
     ///

@@ -12,7 +12,9 @@ use stoa_protocol::consequence::Consequence;
 use stoa_protocol::escape;
 use stoa_protocol::hazard::Hazard;
 use stoa_protocol::history::HistoryReport;
+use stoa_protocol::search::LineageRequest;
 use stoa_protocol::statistics::ReaderStatistics;
+use stoa_protocol::text::timestamp;
 
 use crate::admin::usage::Usage;
 use crate::cluster::client::Client;
@@ -31,15 +33,6 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 pub(super) struct Measurements {
     pub(super) all: Vec<(Hazard, Consequence)>,
     pub(super) has_failed_count: bool,
-    /// The shortest time for which a node has been recording readers.
-    observed: Option<Duration>,
-}
-
-impl Measurements {
-    pub(super) fn restart_warning(&self) -> Option<String> {
-        let observed = self.observed.filter(|observed| *observed < RECENT)?;
-        Some(format!("a node started {} ago, and does not know who read from it before", rounded(observed)))
-    }
 }
 
 impl<T: Transport> Client<T> {
@@ -48,8 +41,7 @@ impl<T: Transport> Client<T> {
             |hazard: &&Hazard| matches!(hazard, Hazard::Readers(_) | Hazard::ViewReaders(_) | Hazard::TrainingSets(_));
         let subjects = Vec::from_iter(BTreeSet::from_iter(hazards.iter().filter(is_of_use).map(Hazard::subject)));
         let usages = Box::pin(self.usage(&subjects, deadline)).await;
-        let mut found =
-            Measurements { observed: usages.iter().filter_map(|usage| usage.observed).min(), ..Default::default() };
+        let mut found = Measurements::default();
         for hazard in hazards {
             let subject = hazard.subject();
             let (count, message) = match subjects.binary_search(&subject) {
@@ -92,6 +84,30 @@ impl<T: Transport> Client<T> {
             Hazard::Values((_, feature)) => {
                 counted(group.count_rows_with_values(group.definition().feature(feature).as_slice()).await?)
             }
+            Hazard::ModelInputs((_, aggregate)) => {
+                let request = LineageRequest { of: hazard.subject(), feature: Some(aggregate.clone()) };
+                let links = client.lineage(&request).await?.below.into_iter();
+                let models = links.filter(|link| link.to.starts_with("model "));
+                let models = BTreeSet::from_iter(models.map(|link| format!("{} ({})", link.to, link.from)));
+                match models.len() as u64 {
+                    // The cluster has found one, whose view the caller may not see.
+                    0 => (None, format!("{} of another project", describe(hazard, None))),
+                    count => {
+                        (Some(count), format!("changes {aggregate}, an input of {}", list(&Vec::from_iter(models))))
+                    }
+                }
+            }
+            Hazard::LaterWrites((_, after_us)) => {
+                let name = name.to_string();
+                let current = client.fence_generation(&name, client.generations(&name).await?.current.id).await?;
+                match current.written_us.filter(|us| us > after_us) {
+                    Some(us) => (None, format!("{}, until {}", describe(hazard, None), timestamp(us))),
+                    None if current.knows_last_write => counted(0),
+                    None => {
+                        (None, format!("{} (a restarted node cannot tell if there are any)", describe(hazard, None)))
+                    }
+                }
+            }
             Hazard::OldHistory(_) => match client.history_report(&name, deadline).await? {
                 Some(report) if report.rows > 0 => (None, describe(hazard, None)),
                 _ => counted(0),
@@ -125,6 +141,8 @@ fn describe(hazard: &Hazard, count: Option<u64>) -> String {
         Hazard::OldHistory(_) => "the shorter retention deletes all history before it".to_owned(),
         Hazard::Values((_, feature)) => format!("clears {feature} in {}", counted("row")),
         Hazard::Checkpoints(_) => format!("deletes {}", counted("Kafka checkpoint")),
+        Hazard::ModelInputs((_, aggregate)) => format!("changes {aggregate}, an input of a model"),
+        Hazard::LaterWrites(_) => "also undoes writes from over an hour after the rows were replaced".to_owned(),
         Hazard::UngrantedViews((_, project)) => {
             format!("deletes the views of project {project} that have lost their grant, with their named training sets")
         }
@@ -227,12 +245,5 @@ mod tests {
         let (count, message) = measure_use(&Hazard::Readers(Subject::View(name())), &usage);
         assert!(count.is_none() && message.ends_with("node 10 and 2 more"), "{message}");
         assert_eq!(measure_use(&Hazard::TrainingSets(name()), &usage).0, Some(0));
-    }
-
-    #[test]
-    fn a_restart_matters_only_while_it_can_hide_a_recent_reader() {
-        let warning = |observed| Measurements { observed: Some(observed), ..Default::default() }.restart_warning();
-        assert!(warning(Duration::from_secs(600)).unwrap().contains("started 10 minutes ago"));
-        assert_eq!(warning(RECENT), None);
     }
 }

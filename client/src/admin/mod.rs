@@ -32,4 +32,5 @@ mod restore_steps;
 pub(crate) mod sample;
 pub(crate) mod sources;
 pub(crate) mod statistics;
+pub(crate) mod undo_plan;
 pub(crate) mod usage;

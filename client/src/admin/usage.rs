@@ -8,8 +8,7 @@ use stoa_env::Transport;
 use stoa_protocol::about::Subject;
 use stoa_protocol::federation_status::FederationStatus;
 use stoa_protocol::message::Kind;
-use stoa_protocol::statistics::{OBSERVED_US, ReaderStatistics, StatisticsAnswer, StatisticsRequest, WANTS_OBSERVED};
-use stoa_protocol::tagged::Tagged;
+use stoa_protocol::statistics::{ReaderStatistics, StatisticsAnswer, StatisticsRequest};
 use stoa_protocol::{ErrorCode, NodeId};
 
 use crate::admin::statistics::NODE_LIMIT;
@@ -24,10 +23,8 @@ const CONCURRENT_MAX: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Usage {
-    /// Its readers, busiest first. A node forgets its readers when it restarts.
+    /// Its readers, busiest first.
     pub readers: Vec<ReaderStatistics>,
-    /// The shortest time for which any node has been recording readers, if the nodes report it.
-    pub observed: Option<Duration>,
     /// The names of a view's training sets.
     pub training_sets: Vec<String>,
     /// Why readers or training sets may be missing. It is empty if the result is complete.
@@ -43,7 +40,6 @@ impl Usage {
 
     fn add(&mut self, other: Self) {
         self.readers = ReaderStatistics::merged([std::mem::take(&mut self.readers), other.readers].concat());
-        self.observed = self.observed.into_iter().chain(other.observed).min();
         self.training_sets.extend(other.training_sets);
         self.training_sets.sort();
         self.training_sets.dedup();
@@ -119,13 +115,11 @@ impl<T: Transport> Client<T> {
     }
 
     async fn readers_at(&self, node: NodeId, subject: &Subject, limit: Duration) -> Usage {
-        let mut request = Tagged::from(StatisticsRequest { of: subject.clone(), partitions: Vec::new() });
-        request.fields.set(WANTS_OBSERVED, Some(&true));
+        let request = StatisticsRequest { of: subject.clone(), partitions: Vec::new() };
         let found = async {
-            let answer: Tagged<StatisticsAnswer> =
+            let answer: StatisticsAnswer =
                 self.ask("statistics request", self.peer(node)?, Kind::Facts, &request, limit).await?;
-            let observed = answer.fields.value(OBSERVED_US)?.map(Duration::from_micros);
-            Ok::<_, AdminError>(Usage { readers: answer.message.readers, observed, ..Usage::default() })
+            Ok::<_, AdminError>(Usage { readers: answer.readers, ..Usage::default() })
         };
         match found.await {
             Ok(usage) => usage,

@@ -26,6 +26,7 @@ mod fields;
 mod files;
 mod freshness;
 pub mod import;
+mod kept_drops;
 mod kinds;
 mod line_diff;
 mod logging;
@@ -51,12 +52,13 @@ pub use consequences::{ConsequenceJson, Loss};
 pub use error::{DefinitionError, DefinitionErrors};
 pub use files::in_order;
 pub use files::{Input, load_files, load_files_extended, load_inputs};
+pub use kept_drops::KeptDropJson;
 pub use logging::remove_logs;
 pub use memory::memory_warnings;
 pub use parse::{
     DEFINITIONS_BYTES_MAX, DOCUMENTS_MAX, load_definitions, parse_admitted, parse_definitions, parse_extended,
 };
-pub use rebuilds::plan_rebuilds;
+pub use rebuilds::{assess_rebuild, plan_rebuilds, rebuild_job, rebuilds_before_apply};
 pub use review::{REVIEW_DEADLINE, review_changes};
 pub use size::ParsedSize;
 pub use sources::parse_start;

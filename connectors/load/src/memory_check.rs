@@ -81,7 +81,10 @@ pub(super) async fn check_rows<T: Transport>(
             if needed > 0 && (kept + needed).saturating_sub(freed) > limit {
                 let (needed, summary, remedy) = (mib(needed), project.summary(), project.remedy());
                 let why = format!("there is no room for both copies: the new rows need about {needed}, {summary}");
-                return Err(refused(definition, format!("{why}. {remedy}")));
+                let drops = client.kept_drops(Some(&project.project), DEADLINE).await.unwrap_or_default();
+                let discard =
+                    project.discard_remedy(|id| Some(drops.iter().find(|kept| kept.undo.id == id.into())?.name()));
+                return Err(refused(definition, format!("{why}. {remedy}{discard}")));
             }
         }
         let fits =

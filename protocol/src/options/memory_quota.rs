@@ -167,6 +167,18 @@ impl ProjectMemory {
         }
     }
 
+    /// A sentence to append to a refusal, on how to free the largest of the project's kept drops. It is empty if they take
+    /// no memory. `dropped` gives the full name of a feature group if it is one.
+    pub fn discard_remedy(&self, dropped: impl Fn(FeatureGroupId) -> Option<String>) -> String {
+        let mut kept = self.groups.iter().filter(|of| of.bytes > 0).filter_map(|of| Some((dropped(of.id)?, of.bytes)));
+        let Some((name, bytes)) = kept.next() else { return String::new() };
+        format!(
+            ". The dropped feature group {name} still takes {} of the quota, so that its drop can be undone. An owner \
+             deletes it for good with `stoa rollback {name} --discard dropped --dropped group --yes`",
+            mib(bytes)
+        )
+    }
+
     /// The error for an upsert while the project is blocked.
     pub fn refusal(&self) -> ErrorBody {
         let (summary, remedy) = (self.summary(), self.remedy());

@@ -16,7 +16,7 @@ from ._local import LocalClient, local
 from ._log import Log
 from ._logger import LogCounts, Logger
 from ._positions import without_timeline
-from ._reports import Applied, BadRow, Change, Consequence, ErasureStatus, Loss, Plan, Receipt, WriteReport
+from ._reports import Applied, BadRow, Change, Consequence, ErasureStatus, KeptDrop, Loss, Plan, Receipt, WriteReport
 from ._rollback import RollbackReport
 from ._streams import ChangeBatch, Changes, Gap, Scan
 from ._view import View
@@ -90,6 +90,7 @@ __all__ = [
     "Group",
     "IncompleteErasure",
     "InvalidInput",
+    "KeptDrop",
     "Load",
     "LocalClient",
     "Log",

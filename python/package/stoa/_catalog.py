@@ -7,15 +7,18 @@ import re
 import sys
 import textwrap
 import warnings
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
 from . import _native
 from ._consequences import Accept, consequences_of, kinds_of
+from ._group import Group
+from ._imports import importing
 from ._link import Link
-from ._reports import Applied, Change, Consequence, Loss, Plan
+from ._reports import Applied, Change, Consequence, KeptDrop, Loss, Plan
 from .definitions import Definition, FeatureView, to_yaml
 from .errors import Conflict, InvalidInput
 
@@ -30,11 +33,22 @@ def plan(link: Link, definitions: _Nested, *, delete: bool) -> Plan:
     return Plan(map(_change_of, json.loads(changes)))
 
 
-def apply(link: Link, definitions: _Nested, *, delete: bool, accept: Accept) -> Applied:
+def apply(
+    link: Link, open_group: Callable[[str], Group], definitions: _Nested, *, delete: bool, accept: Accept
+) -> Applied:
+    of_rebuilds: list[str] = []
+
+    def rebuild(text: str) -> None:
+        with importing:
+            from .offline._repair.rebuild import rebuild_before_apply
+
+        job = json.loads(text)
+        of_rebuilds.extend(rebuild_before_apply(open_group(job["group"]), job))
+
     with _conflict_advice(sources := list(_flatten(definitions))):
         request = _request(link, sources, delete=delete)
-        summary, messages = _native.Catalog(link.connection()).apply(request, kinds_of(accept))
-    _warn(messages)
+        summary, messages = _native.Catalog(link.connection()).apply(request, kinds_of(accept), rebuild)
+    _warn(of_rebuilds + messages)
     defined, unchanged, deleted, version, unconfirmed, effects = summary
     lost, consequences = json.loads(effects)
     losses = {name: Loss(**loss) for name, loss in lost.items()}
@@ -53,6 +67,11 @@ def drop(
     consequences, messages = _native.Catalog(link.connection()).drop(request | {"accept": kinds_of(accept)})
     _warn(messages)
     return consequences_of(json.loads(consequences))
+
+
+def kept_drops(link: Link, project: str) -> list[KeptDrop]:
+    found, time = json.loads(_native.Catalog(link.connection()).kept_drops(project)), datetime.fromisoformat
+    return [KeptDrop(one["kind"], one["name"], time(one["dropped"]), time(one["kept_until"])) for one in found]
 
 
 def _change_of(fields: Mapping[str, Any]) -> Change:

@@ -19,7 +19,7 @@ from ._imports import importing
 from ._link import Link
 from ._log import Log
 from ._progress import Progress
-from ._reports import Applied, Consequence, ErasureStatus, Plan, Receipt
+from ._reports import Applied, Consequence, ErasureStatus, KeptDrop, Plan, Receipt
 from ._settings import Settings
 from ._view import View
 from .definitions import FeatureGroup, FeatureView
@@ -113,9 +113,9 @@ class Client:
 
         In the projects that `definitions` define, `delete` removes the feature groups, grants, views and sources
         that they omit. Raises `Unaccepted` if that or any other change has a consequence whose kind is not in
-        `accept`, such as "delete-rows".
+        `accept`, such as "delete-rows". With "rebuild", changed aggregates are first computed again.
         """
-        return _catalog.apply(self._link, definitions, delete=delete, accept=accept)
+        return _catalog.apply(self._link, self.group, definitions, delete=delete, accept=accept)
 
     def plan(self, *definitions: Definitions | Iterable[Definitions], delete: bool = False) -> Plan:
         """Returns the changes that `apply` would make, with their consequences."""
@@ -139,12 +139,16 @@ class Client:
 
         Returns the consequences: the loss of rows, checkpoints, recent readers and named training sets. Raises
         `Unaccepted` unless `accept` has their kinds, or this is a `dry_run`. `if_unused` accepts "delete-rows". Only
-        online reads count, and a node knows only those since its start. See also `undo_drop`.
+        online reads count. See also `undo_drop`.
 
         For a grant, pass the feature group and the project `to` that holds it. That project's views of the feature
         group stay, and their reads fail until it is granted again. A warning names each.
         """
         return _catalog.drop(self._link, kind, name, to, if_unused=if_unused, dry_run=dry_run, accept=accept)
+
+    def kept_drops(self, project: str) -> list[KeptDrop]:
+        """The feature groups and views of a project whose drop can be undone, newest first."""
+        return _catalog.kept_drops(self._link, project)
 
     def undo_drop(self, kind: Literal["group", "view"], name: str, *, accept: Accept = ()) -> None:
         """Brings back a feature group with its rows, or a view with its named training sets, for a day after its drop.

@@ -3,6 +3,7 @@
 import difflib
 import re
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Any, Literal, TypedDict
 
 from . import _native
@@ -24,6 +25,16 @@ class Consequence:
 
     def __str__(self) -> str:
         return f"{self.subject}: {self.message}"
+
+
+@dataclass(frozen=True)
+class KeptDrop:
+    """A dropped feature group or view that `Client.undo_drop` can bring back."""
+
+    kind: Literal["group", "view"]
+    name: str
+    dropped: datetime
+    kept_until: datetime
 
 
 @dataclass(frozen=True)

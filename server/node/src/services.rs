@@ -43,7 +43,7 @@ impl Services {
             }
             services.replicas.start_checks();
             services.metadata.start().await;
-            services.access.start();
+            services.access.start().await;
             services.replicas.start();
             services.catalog.start();
             services.writes.start();
@@ -82,6 +82,7 @@ impl Services {
         if let Err(error) = self.ctx.env.wal.close().await {
             tracing::warn!(%error, "the write-ahead log did not close cleanly");
         }
+        self.access.shutdown().await;
     }
 }
 

@@ -200,6 +200,6 @@ def test_only_applications_are_readers_and_a_drop_names_them(page: Page, cluster
     page.goto(f"/#/{VIEW}")
     press(page, "Drop")
     enter(page, {"Type": f"lab/{LONG}@1"})
-    press(page, "Drop permanently")
+    press(page, "Confirm drop")
     expect(page.locator("dialog .notice")).to_contain_text(f"breaks its recent readers: {who} (")
     assert cluster.ask("GET", f"/v1/views/lab/{LONG}@1", key).ok

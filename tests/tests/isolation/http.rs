@@ -62,6 +62,7 @@ fn route<'a>(lab: &'a Lab, method: &str, path: &str, operation: &str) -> anyhow:
         "drop_view" | "drop_group" | "drop_source" | "drop_grant" | "create_key" | "delete_key" | "get_erasure" => {
             Vec::new()
         }
+        "undo_group_drop" | "undo_view_drop" => Vec::new(),
         "pause_source" | "resume_source" | "rewind_source" | "sign_in" | "sign_out" => Vec::new(),
         // No project may send these.
         "drain_node" | "undrain_node" | "remove_node" | "pause_placement" | "resume_placement" => Vec::new(),

@@ -2,12 +2,6 @@
 
 use crate::model::about::{About, Subject};
 use crate::wire::ids::{FeatureGroupId, PartitionId};
-use crate::wire::tagged::Tag;
-
-/// In a [`StatisticsRequest`], asks for [`OBSERVED_US`].
-pub const WANTS_OBSERVED: Tag<bool> = Tag::new(194);
-/// In a [`StatisticsAnswer`], the microseconds for which the node has been recording its readers.
-pub const OBSERVED_US: Tag<u64> = Tag::new(194);
 
 /// Asks a node for its statistics.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,7 +33,7 @@ pub struct StatisticsAnswer {
     pub partitions: Vec<PartitionId>,
     /// The statistics of their rows.
     pub rows: RowStatistics,
-    /// The principals that have read the object on this node since it started.
+    /// The principals that have read the object on this node.
     pub readers: Vec<ReaderStatistics>,
 }
 crate::wire_struct!(StatisticsAnswer { about, partitions: list, rows, readers: list });

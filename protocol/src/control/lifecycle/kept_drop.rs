@@ -44,6 +44,14 @@ impl KeptDrop {
     pub fn new(id: DropId, subject: Subject, dropped_us: i64) -> Self {
         Self { subject, dropped_us, set: None, training_sets: 0, undo: UndoDrop::new(id) }
     }
+
+    /// The full name of the feature group or view.
+    pub fn name(&self) -> String {
+        match &self.subject {
+            Subject::Group(name) | Subject::View(name) => name.to_string(),
+            other => other.to_string(),
+        }
+    }
 }
 
 /// Brings back what was dropped. It is refused unless its other fields still describe the cluster.

@@ -88,7 +88,7 @@ enum Target {
 #[derive(Debug, Clone, Copy, Default, Args)]
 struct IfUnused {
     /// Accept delete-rows, and never ask. It then fails if it was read online in the last 8 days, has named training
-    /// sets, or a node does not respond. A node knows only the readers since its start.
+    /// sets, or a node does not respond.
     #[arg(long)]
     if_unused: bool,
 }
@@ -144,7 +144,6 @@ impl DropOptions {
         let client = self.connect.client().await?;
         let assessment = client.accepting(accepted).assess_drop(what, REVIEW_DEADLINE).await?;
         warn(&assessment.review.warnings);
-        warn(assessment.restart_warning().filter(|_| if_unused || self.dry_run).as_slice());
         if self.dry_run {
             assessment.consequences().try_for_each(|consequence| print_line(&consequence.to_string()))?;
             match (assessment.failure.clone(), what) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Context;
 use clap::ValueEnum;
 use serde_json::json;
-use stoa_definitions::ConsequenceJson;
+use stoa_definitions::{ConsequenceJson, KeptDropJson};
 use stoa_erasure::count;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::generation::PREVIOUS_KEPT_US;
@@ -42,17 +42,17 @@ impl Drops {
 
     /// If `client` is of a member of a federation, the same drops at its home, which keeps the definitions.
     async fn at_home(&self, client: &Client) -> anyhow::Result<Option<(Client, Vec<KeptDrop>)>> {
-        let federation = client.federation().await?;
-        let cluster = federation.clusters.iter().find(|of| of.name == federation.home && !federation.is_home());
-        let Some(cluster) = cluster else { return Ok(None) };
-        let home = client.for_cluster(cluster).await?;
+        let home = client.home().await?;
+        if home.map().cluster == client.map().cluster {
+            return Ok(None);
+        }
         let found = Self::find(&home, &self.name.to_string()).await?;
         Ok(Some((home, found.own)))
     }
 
     /// What to bring back unless the user says so. A view needs its feature groups, so those come first.
     pub(super) fn default_kind(&self) -> Option<Dropped> {
-        [Dropped::Group, Dropped::View].into_iter().find(|kind| choose(&self.own, *kind, None).is_some())
+        [Dropped::Group, Dropped::View].into_iter().find(|kind| self.own.iter().any(|of| kind_of(&of.subject) == *kind))
     }
 }
 
@@ -60,24 +60,14 @@ impl RollbackCommand {
     pub(super) async fn undo_drop(&self, client: &Client, drops: &Drops, kind: Dropped) -> anyhow::Result<u8> {
         let now_us = client.cluster_time_us().await;
         let after_us = self.to.map(|to| to.time_us(now_us)).transpose()?.flatten();
-        let home = drops.at_home(client).await.context("an undo changes definitions, so it needs the home cluster")?;
-        let at_home = home.as_ref().and_then(|(home, all)| Some((home, choose(all, kind, after_us)?)));
-        let at_home = at_home.filter(|(_, kept)| kept.undo.replaces.is_none());
-        let (mut own, mut last_step) = (drops.own.clone(), None);
-        if let Some((home, kept)) = at_home.filter(|_| kind == Dropped::Group)
-            && client.generations(&self.group).await.is_ok()
-        {
-            // The member has the feature group and its home does not. Unless the member is only behind, an earlier
-            // attempt has failed between the two steps.
-            _ = stoa_definitions::confirm_clusters(home).await;
-            own = Drops::find(client, &self.group).await?.own;
-            last_step = client.generations(&self.group).await.is_ok().then_some(kept);
-        }
-        let kept = last_step.or_else(|| choose(&own, kind, after_us)).with_context(|| {
+        let home = client.home().await.context("an undo changes definitions, so it needs the home cluster")?;
+        let name = drops.name.clone();
+        let subject = if kind == Dropped::Group { Subject::Group(name) } else { Subject::View(name) };
+        let plan = client.plan_undo(&subject, after_us).await?.with_context(|| {
             format!("no such drop of {} is kept; `stoa status --json` lists those of the last day", drops.name)
         })?;
-        let consequences = client.assess_undo(kept).await;
-        let accepted = match self.accept.accepted().check(&consequences) {
+        let (kept, consequences) = (&plan.kept, &plan.consequences);
+        let accepted = match self.accept.accepted().check(consequences) {
             Err(refusal) if self.yes || self.dry_run => return Err(refusal.into()),
             Err(refusal) => accept::ask(refusal)?,
             Ok(()) => self.accept.accepted(),
@@ -91,20 +81,13 @@ impl RollbackCommand {
                 .to_owned(),
         };
         if !self.dry_run {
-            let mut steps = Vec::from_iter(at_home);
-            if last_step.is_none() {
-                // A member keeps a feature group that its home lacks, but removes such a view.
-                steps.insert(if kind == Dropped::Group { 0 } else { steps.len() }, (client, kept));
-            }
-            for (client, kept) in steps {
-                client.accepting(accepted).undo_drop(kept).await?;
-            }
-            confirm_clusters(home.as_ref().map_or(client, |(home, _)| home)).await;
+            plan.run(accepted).await?;
+            confirm_clusters(&home).await;
         }
-        accept::report(&consequences);
+        accept::report(consequences);
         let report = json!({
             "undoes": "drop", "definition": kept.subject.to_string(), "dropped": timestamp(kept.dropped_us),
-            "training_sets": kept.training_sets, "consequences": ConsequenceJson::all(&consequences),
+            "training_sets": kept.training_sets, "consequences": ConsequenceJson::all(consequences),
             "dry_run": self.dry_run, "summary": summary,
         });
         let outcome = if self.dry_run { "Nothing was changed." } else { "Rolled back." };
@@ -170,21 +153,9 @@ pub(crate) fn line(kept: &KeptDrop) -> String {
 }
 
 pub(crate) fn json(kept: &KeptDrop) -> serde_json::Value {
-    json!({
-        "definition": kept.subject.to_string(), "dropped": timestamp(kept.dropped_us),
-        "kept_until": timestamp(kept.dropped_us + PREVIOUS_KEPT_US), "training_sets": kept.training_sets,
-    })
+    json!(KeptDropJson::from(kept))
 }
 
 fn kind_of(subject: &Subject) -> Dropped {
     if matches!(subject, Subject::View(_)) { Dropped::View } else { Dropped::Group }
-}
-
-/// The last drop of a kind, or the first one after a time.
-fn choose(all: &[KeptDrop], kind: Dropped, after_us: Option<i64>) -> Option<&KeptDrop> {
-    let mut found = all.iter().filter(|kept| kind_of(&kept.subject) == kind);
-    match after_us {
-        None => found.next(),
-        Some(us) => found.rfind(|kept| kept.dropped_us > us),
-    }
 }

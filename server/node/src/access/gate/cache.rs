@@ -366,9 +366,11 @@ impl Gate {
         let named = owners.fold(named, |named, owner| catalog.project_to_charge(who, named, owner));
         let quota = view.map_or_else(|| catalog.quota_of(who, named), |view| catalog.quota_by_view(who, named, view));
         let project = quota.map(|(project, _)| project).or(view.map(|view| view.project.as_str())).unwrap_or(named);
-        let groups = features.into_keys().filter(|id| catalog.stored_group(*id).is_some()).collect();
+        let groups: BTreeSet<_> = features.into_keys().filter(|id| catalog.stored_group(*id).is_some()).collect();
         let audited = AuditSampling::of(catalog, view, &groups);
         let of_record = audited.as_ref().map_or(0, |audited| audited.record.to_string().len());
+        let stored = groups.iter().filter_map(|id| catalog.stored_group(*id));
+        let groups = stored.map(|known| known.group.full_name()).collect();
         let reader =
             Reader { who: who.to_string(), view: view.map(FeatureView::full_name).unwrap_or_default(), groups };
         let hints = ReadHints::of(&read.caller);

@@ -14,7 +14,7 @@ mod key_fetches;
 mod quotas;
 mod read_size;
 mod read_sources;
-mod readers;
+pub(super) mod readers;
 mod remote_nodes;
 mod signatures;
 #[cfg(test)]
@@ -26,7 +26,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use ring::digest::{SHA256, digest};
 use stoa_catalog::{Catalog, Principal};
-use stoa_env::{Background, BootTime, Clock, PeerIdentity};
+use stoa_env::{Background, Clock, PeerIdentity};
 use stoa_protocol::access::{ApiKey, KEY_MARK, KEY_PREFIX_BYTES, TOKEN_MARK};
 use stoa_protocol::message::Caller;
 use stoa_protocol::{ErrorBody, ErrorCode, NodeId, Reader, Wire};
@@ -70,8 +70,6 @@ pub struct Gate {
     pub(crate) admission: Arc<Admission>,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) readers: Arc<Readers>,
-    /// Since when `readers` are recorded.
-    started: BootTime,
 }
 
 /// An authenticated caller.
@@ -118,7 +116,6 @@ impl Gate {
         Self {
             admission: Admission::new(node, clock.clone(), background),
             node,
-            started: clock.boot(),
             clock,
             cache: Arc::default(),
             read_sources: Arc::default(),
@@ -132,11 +129,6 @@ impl Gate {
             quotas: Arc::default(),
             readers: Arc::default(),
         }
-    }
-
-    /// The microseconds for which readers have been recorded.
-    pub(crate) fn observed_us(&self) -> u64 {
-        self.clock.boot().since(self.started).as_micros() as u64
     }
 
     /// Trusts an issuer and its keys from now on. An error gives the reason why the keys are unavailable; callers with

@@ -1,13 +1,11 @@
-//! Tracks who has read what on this node since it started, and at what rate. Owners check this before they drop a
-//! definition.
+//! Tracks who has read what on this node, and at what rate. A drop is checked against this.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use stoa_env::{BootTime, Sharded};
-use stoa_protocol::FeatureGroupId;
 use stoa_protocol::statistics::ReaderStatistics;
 
 use crate::context::lock;
@@ -17,7 +15,7 @@ use crate::context::lock;
 const READERS_BYTES_MAX: usize = 64 << 20;
 /// The estimated size of a reader with its names, and the additional size per feature group.
 const READER_BYTES: usize = 1 << 10;
-const GROUP_BYTES: usize = 16;
+const GROUP_BYTES: usize = 64;
 /// The read rate is measured over the current window and the previous one.
 const WINDOW: Duration = Duration::from_secs(10);
 
@@ -27,8 +25,10 @@ pub(crate) struct Reader {
     pub who: String,
     /// The full name of the view; empty if none was named.
     pub view: String,
-    pub groups: BTreeSet<FeatureGroupId>,
+    /// Their full names, because every replacement of the rows changes the ID.
+    pub groups: Vec<String>,
 }
+stoa_protocol::wire_struct!(Reader { who, view, groups: list });
 
 impl Reader {
     pub(super) fn bytes(&self) -> usize {
@@ -45,10 +45,10 @@ impl Readers {
     pub(super) fn meter(&self, reader: Reader) -> Arc<Meter> {
         let (all, bytes) = &mut *lock(&self.0);
         if *bytes >= READERS_BYTES_MAX {
-            let mut last_reads: Vec<_> = all.values().map(|meter| meter.last()).collect();
+            let mut last_reads: Vec<_> = all.values().map(|meter| meter.last_us()).collect();
             let middle = *last_reads.select_nth_unstable(all.len() / 2).1;
             // A meter that a cached authorization refers to can be used again at any time.
-            all.retain(|_, meter| Arc::strong_count(meter) > 1 || meter.last() > middle);
+            all.retain(|_, meter| Arc::strong_count(meter) > 1 || meter.last_us() > middle);
             *bytes = all.keys().map(Reader::bytes).sum();
         }
         if !all.contains_key(&reader) {
@@ -57,13 +57,37 @@ impl Readers {
         all.entry(reader).or_default().clone()
     }
 
+    /// Adds a reader of an earlier process, whose last read was `idle_us` ago. Call it before the first read.
+    pub(crate) fn restore(&self, reader: Reader, idle_us: i64, now: BootTime) {
+        let ((all, bytes), last_us) = (&mut *lock(&self.0), Some(micros(now).saturating_sub(idle_us)));
+        *bytes += reader.bytes();
+        all.insert(reader, Meter { restored_us: last_us, noted_us: Mutex::new(last_us), ..Meter::default() }.into());
+    }
+
+    /// Whether a reader is new, or has read over `tolerance` later than when a call last noted it.
+    pub(crate) fn take_has_changed(&self, tolerance: Duration) -> bool {
+        let mut has_changed = false;
+        for meter in lock(&self.0).0.values() {
+            let (last_us, mut noted_us) = (meter.last_us(), lock(&meter.noted_us));
+            if last_us > noted_us.map(|us| us.saturating_add(tolerance.as_micros() as i64)) {
+                (*noted_us, has_changed) = (last_us, true);
+            }
+        }
+        has_changed
+    }
+
+    /// Each reader, with the microseconds since its last read.
+    pub(crate) fn idle_by_reader(&self, now: BootTime) -> Vec<(Reader, i64)> {
+        lock(&self.0).0.iter().filter_map(|(reader, meter)| Some((reader.clone(), meter.idle_us(now)?))).collect()
+    }
+
     /// The microseconds since the last read of each view, by its full name.
     pub(crate) fn idle_by_view(&self, now: BootTime) -> BTreeMap<String, i64> {
         let mut all = BTreeMap::new();
         for (reader, meter) in lock(&self.0).0.iter().filter(|(reader, _)| !reader.view.is_empty()) {
-            let Some(last) = meter.last() else { continue };
-            let idle_us = all.entry(reader.view.clone()).or_insert(i64::MAX);
-            *idle_us = (now.since(last).as_micros() as i64).min(*idle_us);
+            let Some(idle_us) = meter.idle_us(now) else { continue };
+            let least_us = all.entry(reader.view.clone()).or_insert(idle_us);
+            *least_us = idle_us.min(*least_us);
         }
         all
     }
@@ -71,7 +95,7 @@ impl Readers {
     /// The statistics of the readers that match a filter.
     pub(crate) fn statistics(&self, filter_by: impl Fn(&Reader) -> bool, now: BootTime) -> Vec<ReaderStatistics> {
         let statistics = |(reader, meter): (&Reader, &Arc<Meter>)| {
-            let idle_us = now.since(meter.last()?).as_micros() as u64;
+            let idle_us = meter.idle_us(now)?.unsigned_abs();
             Some(ReaderStatistics {
                 who: reader.who.clone(),
                 view: reader.view.clone(),
@@ -88,6 +112,10 @@ impl Readers {
 pub(crate) struct Meter {
     rates: Sharded<Mutex<ReadRate>>,
     audited: AtomicU64,
+    /// The last read before this process started, on the boot clock. It is negative if that was before the boot.
+    restored_us: Option<i64>,
+    /// The last read as of [`Readers::take_has_changed`].
+    noted_us: Mutex<Option<i64>>,
 }
 
 impl Meter {
@@ -97,8 +125,12 @@ impl Meter {
         self.audited.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn last(&self) -> Option<BootTime> {
-        self.rates.iter().filter_map(|rate| lock(rate).last).max()
+    fn last_us(&self) -> Option<i64> {
+        self.rates.iter().filter_map(|rate| lock(rate).last).max().map(micros).or(self.restored_us)
+    }
+
+    fn idle_us(&self, now: BootTime) -> Option<i64> {
+        Some(micros(now).saturating_sub(self.last_us()?).max(0))
     }
 
     pub(super) fn count(&self, now: BootTime) {
@@ -134,6 +166,10 @@ impl ReadRate {
     }
 }
 
+fn micros(time: BootTime) -> i64 {
+    time.since(BootTime(0)).as_micros() as i64
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -145,7 +181,7 @@ mod tests {
     }
 
     fn reader(who: impl ToString) -> Reader {
-        Reader { who: who.to_string(), view: String::new(), groups: BTreeSet::new() }
+        Reader { who: who.to_string(), view: String::new(), groups: Vec::new() }
     }
 
     #[test]
@@ -157,6 +193,19 @@ mod tests {
         };
         assert_eq!(statistics(35_000), Some((600, 100_000)));
         assert_eq!(statistics(94_900), Some((0, 60_000_000)));
+    }
+
+    #[test]
+    fn a_read_from_before_the_boot_keeps_its_age_until_the_next_read() {
+        let (readers, tolerance) = (Readers::default(), Duration::from_secs(600));
+        readers.restore(reader("weekly"), 900_000_000, at(1_000));
+        assert_eq!(readers.idle_by_reader(at(2_000)), [(reader("weekly"), 901_000_000)]);
+        assert!(!readers.take_has_changed(tolerance));
+        for (ms, has_changed) in [(2_000, true), (3_000, false)] {
+            readers.meter(reader("weekly")).count(at(ms));
+            assert_eq!(readers.take_has_changed(tolerance), has_changed);
+        }
+        assert_eq!(readers.idle_by_reader(at(3_000)), [(reader("weekly"), 0)]);
     }
 
     #[test]

@@ -50,8 +50,9 @@ impl Reads {
                     .zip(&mut rows.nulls)
                     .filter(|(at, _)| !readable.contains(at))
                     .for_each(|(_, nulls)| *nulls = None);
+                let name = group.full_name();
                 let readers =
-                    self.access.gate.readers.statistics(|reader| reader.groups.contains(&group.id), self.ctx.now());
+                    self.access.gate.readers.statistics(|reader| reader.groups.contains(&name), self.ctx.now());
                 Ok(StatisticsAnswer {
                     about,
                     partitions,

@@ -225,7 +225,7 @@ impl MemoryAdmission {
         growth: Growth,
         usage: &ProjectMemory,
     ) -> ErrorBody {
-        match incoming.kind {
+        let mut refusal = match incoming.kind {
             WriteKind::Restore => usage.restore_refusal(),
             _ if usage.blocked => usage.refusal(),
             _ => {
@@ -236,7 +236,12 @@ impl MemoryAdmission {
                 }
                 usage.batch_refusal(incoming.rows, bytes)
             }
+        };
+        // `usage` may be another node's, which lists no feature groups.
+        if let Some(own) = self.measure_projects().projects.get(&usage.project) {
+            refusal.message += &own.discard_remedy(|id| Some(state.catalog.kept_group(id)?.known.group.full_name()));
         }
+        refusal
     }
 
     fn still_measuring(&self, demand: Demand<'_>) -> ErrorBody {

@@ -136,7 +136,7 @@ impl DeleteQuery {
 }
 
 /// The kinds in `accept`, and `delete-rows` if an option that implies it is set.
-fn accepted(accept: Option<&str>, deletes_rows: Option<bool>) -> Result<Accepted, Problem> {
+pub(super) fn accepted(accept: Option<&str>, deletes_rows: Option<bool>) -> Result<Accepted, Problem> {
     let named: Accepted = accept.unwrap_or_default().parse().map_err(Problem::invalid)?;
     Ok(if deletes_rows == Some(true) { named.and(ConsequenceKind::DeleteRows) } else { named })
 }
@@ -261,13 +261,15 @@ async fn changes(caller: &ApiCaller, query: DeleteQuery, payload: RequestBody) -
 #[into_params(parameter_in = Query)]
 pub struct DropQuery {
     /// Accept `delete-rows`. The drop then fails with 409 if there are recent online readers or named training sets, or if
-    /// a node does not respond. A node knows only the readers since its start.
+    /// a node does not respond.
     if_unused: Option<bool>,
     /// The kinds of consequences to accept, separated by commas, such as `delete-rows`. Any other fails the drop with 409.
     accept: Option<String>,
 }
 
 /// Drop a view
+///
+/// The drop can be undone for a day.
 #[utoipa::path(delete, path = "/v1/views/{project}/{name}", tag = "changes", params(NamePath, DropQuery), responses((status = 204, description = "Dropped",
         headers(("Stoa-Warning" = String, description = "The accepted consequences, as percent-encoded UTF-8"),
             ("Stoa-Unconfirmed-Nodes" = String, description = "Nodes that may still use the previous permissions"),
@@ -283,7 +285,8 @@ pub(super) async fn drop_view(
 
 /// Drop a feature group and its rows
 ///
-/// Fails while a view reads the feature group, a source writes it, or a project has a grant on it.
+/// Fails while a view reads the feature group, a source writes it, or a project has a grant on it. The drop can be
+/// undone for a day.
 #[utoipa::path(delete, path = "/v1/groups/{project}/{name}", tag = "changes", params(NamePath, DropQuery), responses((status = 204, description = "Dropped",
         headers(("Stoa-Affected-Views" = String, description = "Views without a grant that were dropped with it"),
             ("Stoa-Warning" = String, description = "The accepted consequences, as percent-encoded UTF-8"),
@@ -343,8 +346,7 @@ async fn drop(
     let client = caller.client.accepting(accepted(query.accept.as_deref(), query.if_unused)?);
     let assessment = client.assess_drop(&what, review_deadline(caller)?).await?;
     assessment.check()?;
-    let mut warnings = Vec::from_iter(assessment.consequences().map(ToString::to_string));
-    warnings.extend(assessment.restart_warning().filter(|_| query.if_unused == Some(true)));
+    let warnings = Vec::from_iter(assessment.consequences().map(ToString::to_string));
     let views = assessment.review.views;
     let done = client.drop(&what, caller.context.time_left(DEADLINE_DEFAULT)?).await?;
     caller.node().catch_up(done.version).await;

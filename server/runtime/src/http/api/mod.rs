@@ -15,6 +15,7 @@
 //! | `usage.rs`, `statistics.rs` | Row and reader statistics, sample keys; feature statistics |
 //! | `records.rs`, `data_health.rs` | Training sets, loads and history status; the data health report |
 //! | `definitions.rs`, `confirm.rs` | Changes to definitions; confirmation of revocations |
+//! | `kept_drops.rs` | Listing and undoing drops |
 //! | `access.rs` | Sessions, API keys and the audit log |
 //! | `cluster.rs`, `nodes.rs` | Cluster status and traffic; node lifecycle, placement and capacity |
 //! | `endpoints.rs` | Node discovery for clients |
@@ -34,6 +35,7 @@ mod endpoints;
 mod erasures;
 mod federation;
 mod json;
+mod kept_drops;
 mod logging;
 pub(super) mod lookup;
 mod memory;
@@ -105,6 +107,9 @@ pub(super) fn routes(routes: Routes) -> Routes {
         (routes!(definitions::plan), Authenticated, Catalog),
         (routes!(definitions::apply), Authenticated, Change),
         (routes!(definitions::drop_grant), InProject(Role::Owner), Change),
+        (routes!(kept_drops::list_drops), Authenticated, Catalog),
+        (routes!(kept_drops::undo_group_drop), InProject(Role::Owner), Change),
+        (routes!(kept_drops::undo_view_drop), InProject(Role::Owner), Change),
         (routes!(sources::list_sources), Authenticated, Catalog),
         (routes!(sources::get_source), Authenticated, Lookup),
         (routes!(definitions::drop_source), InProject(Role::Owner), Change),
