@@ -161,7 +161,7 @@ def test_versions_match_the_source():
 
 
 def test_controller_settings_and_optional_components_restart_no_node():
-    destination = "--set=backup.destination=s3://b"
+    destination = "--set=backup.destination=s3://b,backup.keySecret=key"
     changed = render(
         destination,
         "--set=minNodes=2,maxNodes=9,storage.minSize=1Ti,storage.maxSize=2Ti,tls.clients={x},pools.p.id=1",
@@ -299,6 +299,7 @@ def test_the_eks_values_make_an_alb_connect_as_the_readiness_probe_does():
     assert alb["backend-protocol"] == alb["healthcheck-protocol"] == probe["httpGet"]["scheme"]
     assert (alb["healthcheck-path"], alb["target-type"]) == (probe["httpGet"]["path"], "ip")
     assert "-TLS13-" in alb["ssl-policy"]
+    assert json.loads(alb["listen-ports"]) == [{"HTTPS": 443}]
 
 
 def test_large_numbers_stay_integers():

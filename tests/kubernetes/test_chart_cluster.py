@@ -47,6 +47,27 @@ def test_an_upgrade_cannot_remove_or_renumber_nodes(namespace):
 
 
 @full
+def test_an_upgrade_cannot_change_the_key_of_a_backup_destination(namespace):
+    def upgrade(values):
+        return install(namespace, "--reuse-values", values=f"backup: {{{values}}}")
+
+    for name, key in {"first": "a", "copy": "a", "other": "b"}.items():
+        run("kubectl", "-n", namespace, "create", "secret", "generic", name, f"--from-literal=key={key}")
+    backup = "backup: {enabled: true, destination: 's3://b/plain', allowUnencrypted: true}"
+    install(namespace, values=backup + "\nconfig: {external_record: {}}")
+    with pytest.raises(CommandError, match='Keep backup.keySecret="", or also set a new backup.destination'):
+        upgrade("keySecret: first")
+    upgrade("keySecret: first, destination: 's3://b/encrypted'")
+    for secret in "other", "absent", "''":
+        with pytest.raises(CommandError, match='Keep backup.keySecret="first"') as error:
+            upgrade(f"keySecret: {secret}")
+    upgrade("keySecret: copy")
+    run(*re.search("first run `(.*)`", str(error.value))[1].split())
+    assert "REVISION: 4" in upgrade("keySecret: other")
+    assert '"external_record":{}' in run("helm", "-n", namespace, "get", "values", "stoa", "--output=json")
+
+
+@full
 def test_each_zone_keeps_to_an_availability_zone_of_its_own(control_plane, kubelet, namespace):
     assert "WARNING: Without zones" in install(namespace, values="{pools: {p: {id: 1}}, controller: {replicas: 0}}")
     run("kubectl", "-n", namespace, "scale", "statefulsets", "--all", "--replicas=2")

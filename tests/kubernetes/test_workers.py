@@ -104,7 +104,11 @@ def backups(control_plane, release, tmp_path_factory):
     key.write_text("0123456789abcdef" * 4)
     release.kubectl("create", "secret", "generic", "backup-key", f"--from-file={key}")
     values, directory = create_destination(control_plane, release, "backups")
-    enable(release, "backup", keySecret="backup-key", **values)
+    # The nodes cannot share the volume.
+    backup = {"enabled": True, "keySecret": "backup-key", **values}
+    install(
+        release.namespace, "--reuse-values", values=json.dumps({"backup": backup, "config": {"external_record": {}}})
+    )
     return values, directory, key
 
 

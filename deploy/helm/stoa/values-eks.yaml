@@ -27,12 +27,11 @@ node:
     karpenter.sh/do-not-disrupt: "true"
     cluster-autoscaler.kubernetes.io/safe-to-evict: "false"
 
-# For ingress.enabled with the AWS Load Balancer Controller.
+# For ingress.enabled with the AWS Load Balancer Controller. The chart itself limits the ALB to HTTPS.
 ingress:
   annotations:
     # Nodes accept only TLS 1.3, which an ALB offers to its targets only if a listener's policy includes it.
     alb.ingress.kubernetes.io/ssl-policy: ELBSecurityPolicy-TLS13-1-2-2021-06
-    alb.ingress.kubernetes.io/backend-protocol: HTTPS
     alb.ingress.kubernetes.io/target-type: ip
     alb.ingress.kubernetes.io/healthcheck-protocol: HTTPS
     alb.ingress.kubernetes.io/healthcheck-path: /readyz

@@ -244,8 +244,12 @@ seedService:
 ### Ingress
 ##
 ## The ingress carries the HTTP API and the console, not the native protocol. Callers need an API key or token. Configure
-## your ingress controller to reach the nodes with **HTTPS and TLS 1.3**, and to use sticky sessions for the console. For a
-## load balancer outside the cluster, add an `ipBlock` to `networkPolicy.httpClients`.
+## your ingress controller to reach the nodes with **TLS 1.3**, and to use sticky sessions for the console. For a load
+## balancer outside the cluster, add an `ipBlock` to `networkPolicy.httpClients`.
+##
+## The chart's annotations make these controllers use only HTTPS, from callers and to the nodes: AWS Load Balancer
+## Controller, Azure Application Gateway, Contour, GKE, ingress-nginx, Kong and Traefik. With another, configure both yourself.
+## If a controller's port 80 stays open, a caller that uses `http://` has sent its key before it is refused or redirected.
 ##
 ## A load balancer keeps sending requests to a terminating pod for a while. With an ingress, `config.http.drain_s` therefore
 ## defaults to 30, and each node's restart takes that much longer. Raise it if restarts still cause 502 or 504.
@@ -259,7 +263,9 @@ ingress:
   host: ""
   # A Secret with the certificate for `host`.
   tlsSecret: ""
-  # Annotations for your ingress controller. Some controllers read `service.annotations` instead.
+  # Lets the ingress controller accept plain HTTP, for a proxy in front of it that terminates TLS.
+  allowHttp: false
+  # More annotations for your ingress controller. Some controllers read `service.annotations` instead.
   annotations: {}
 
 ### Monitoring
@@ -303,7 +309,7 @@ alerts:
 ## ```
 ##
 ## For [access keys](docs/reference/object-storage.md#credentials), use `extraEnvFrom: [{secretRef: {name: s3}}]`. For a
-## directory, mount a claim that you have created:
+## directory, mount a `ReadWriteMany` claim that you have created. No node starts while it cannot be mounted.
 ##
 ## ```yaml
 ## backup:
@@ -312,13 +318,16 @@ alerts:
 ##   keySecret: backup-key
 ##   extraVolumes: [{name: backups, persistentVolumeClaim: {claimName: backups}}]
 ##   extraVolumeMounts: [{name: backups, mountPath: /backups}]
+## node:
+##   extraVolumes: [{name: backups, persistentVolumeClaim: {claimName: backups}}]
+##   extraVolumeMounts: [{name: backups, mountPath: /backups}]
 ## ```
 ##
 ## The nodes keep the [external record](docs/operations/backup.md#the-external-record) at `backup.destination`, so setting
 ## it restarts them zone by zone. They get the job's key and, for S3, its `AWS_*` and `STOA_S3_*` variables, `extraEnvFrom`,
 ## mounted Secrets and ConfigMaps, and service account annotations. An IAM role must therefore trust both `stoa-backup` and
-## `stoa-node`. The nodes use a directory only if you also mount it with `node.extraVolumes` and `node.extraVolumeMounts`,
-## which needs a `ReadWriteMany` volume. If you set `config.external_record`, even to `{}`, they get nothing from the job.
+## `stoa-node`. If you set `config.external_record`, they get nothing from the job. The chart refuses a directory that the
+## nodes do not mount, unless you keep the record elsewhere or decline it with `config: {external_record: {}}`.
 
 backup:
   # Creates a CronJob that runs [`stoa backup`](docs/operations/backup.md) as `admin`.
@@ -331,8 +340,10 @@ backup:
   destination: ""
   # How many days backups are kept.
   keepDays: 30
-  # A Secret with the [encryption key](docs/operations/kubernetes.md#back-up) under `key`. If empty, backups are not encrypted.
+  # A Secret with the [encryption key](docs/operations/kubernetes.md#back-up) under `key`. Required with a destination.
   keySecret: ""
+  # Allows a destination without a key. Anyone who can read the backups can then read every row.
+  allowUnencrypted: false
   # A backup that takes longer is stopped, so that it cannot block the following ones.
   deadlineSeconds: 43200
   # More options of `stoa backup`.

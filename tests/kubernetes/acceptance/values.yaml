@@ -19,6 +19,8 @@ config:
   raft: {heartbeat_ms: 500, election_ms_min: 2000, election_ms_max: 3000}
   # Time for a slow kube-proxy. It is also longer than the kubelet's shortest grace period, which `pod_kill` relies on.
   http: {drain_s: 5}
+  # The nodes cannot share the backups' volume, which is ReadWriteOnce.
+  external_record: {}
 
 # The image has no such user or groups.
 podSecurityContext: {runAsUser: 54321, runAsGroup: 54322, fsGroup: 54323}
@@ -37,6 +39,7 @@ backup:
   # The test starts the job itself.
   schedule: "0 0 29 2 *"
   destination: /backups
+  keySecret: backup-key
   # The job must fit on the toolbox's machine.
   resources: {requests: {cpu: 10m, memory: 64Mi}}
   extraVolumes: *volumes

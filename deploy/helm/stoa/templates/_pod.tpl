@@ -41,6 +41,13 @@ labels, image, security settings, logging and the extension points under .Values
 {{- end -}}
 {{- end }}
 
+{{/* Takes (list DIRECTORY MOUNTS). "true" if the directory is on one of them. */}}
+{{- define "stoa.isMounted" -}}
+{{- range last . -}}
+  {{- if hasPrefix (print (clean .mountPath) "/") (print (clean (first $)) "/") }}true{{ break }}{{ end -}}
+{{- end -}}
+{{- end }}
+
 {{- define "stoa.podDefaults" -}}
 {{- $root := first . -}}
 {{- $values := get $root.Values (last .) -}}

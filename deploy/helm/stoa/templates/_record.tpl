@@ -3,18 +3,8 @@ The nodes keep the external record at the backup destination, unless config.exte
 while that storage is unavailable, so they get no volume that can fail to mount, and no required Secret or ConfigMap.
 */}}
 
-{{/* "true" if the chart sets the record up. A directory must be under one of node.extraVolumeMounts. */}}
+{{/* "true" if the chart sets the record up. Images before cluster version 23 reject the setting. */}}
 {{- define "stoa.hasRecord" -}}
-{{- $destination := .Values.backup.destination -}}
-{{- $isReachable := hasPrefix "s3://" $destination -}}
-{{- range .Values.node.extraVolumeMounts -}}
-  {{- if hasPrefix (print (clean .mountPath) "/") (print (clean $destination) "/") }}{{ $isReachable = true }}{{ end -}}
-{{- end -}}
-{{- if and $isReachable (include "stoa.wantsRecord" .) }}true{{ end -}}
-{{- end }}
-
-{{/* Images before cluster version 23 reject the setting. */}}
-{{- define "stoa.wantsRecord" -}}
 {{- if and .Values.backup.destination (ge (int .Values.clusterVersion) 23) (not (hasKey .Values.config "external_record")) }}true{{ end -}}
 {{- end }}
 
@@ -81,15 +71,4 @@ external_record:
   {{- $_ = set $node "extraVolumeMounts" (append ($node.extraVolumeMounts | default list) $mount) -}}
   {{- if not (has $volume.name $names) }}{{ $_ = set $node "extraVolumes" (append ($node.extraVolumes | default list) $volume) }}{{ end -}}
 {{- end -}}
-{{- end }}
-
-{{- define "stoa.recordWarnings" -}}
-{{- if and (include "stoa.wantsRecord" .) (not (include "stoa.hasRecord" .)) }}
-
-WARNING: The nodes cannot keep the external record in backup.destination, so a volume rollback would undo revocations
-and erasures. It is a directory that only the backup job mounts. The chart does not mount it on the nodes by itself,
-because they run in several zones, and none would start while that volume cannot be mounted.
-If the volume is ReadWriteMany, add it to node.extraVolumes and node.extraVolumeMounts. Otherwise set
-config.external_record.destination to a bucket.
-{{- end }}
 {{- end }}

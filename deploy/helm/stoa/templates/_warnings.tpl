@@ -16,7 +16,6 @@ zones at once. Enable it, or set karpenter.sh/do-not-disrupt to null in node.pod
 {{- end }}
 {{- include "stoa.zoneWarnings" . }}
 {{- include "stoa.configWarnings" . }}
-{{- include "stoa.recordWarnings" . }}
 {{- end }}
 
 {{- define "stoa.zoneWarnings" -}}

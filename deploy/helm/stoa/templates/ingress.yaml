@@ -4,10 +4,8 @@ apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
   {{- include "stoa.metadata" (list . "node" (include "stoa.fullname" .)) | nindent 2 }}
-  {{- with $ingress.annotations }}
   annotations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+    {{- include "stoa.ingressAnnotations" . | nindent 4 }}
 spec:
   {{- with $ingress.className }}
   ingressClassName: {{ quote . }}

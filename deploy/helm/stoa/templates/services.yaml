@@ -17,9 +17,9 @@ apiVersion: v1
 kind: Service
 metadata:
   {{- include "stoa.metadata" (list . "node" (include "stoa.fullname" .)) | nindent 2 }}
-  {{- with .Values.service.annotations }}
+  {{- with include "stoa.serviceAnnotations" . }}
   annotations:
-    {{- toYaml . | nindent 4 }}
+    {{- . | nindent 4 }}
   {{- end }}
 spec:
   {{- $version := .Capabilities.KubeVersion.Version }}

@@ -4,6 +4,8 @@
 {{- include "stoa.validateConfig" . -}}
 {{- include "stoa.validateTls" .Values.tls -}}
 {{- include "stoa.validateComponents" . -}}
+{{- if and .Values.ingress.enabled (not .Values.ingress.allowHttp) }}{{ include "stoa.validateHttps" .Values.ingress }}{{ end -}}
+{{- if .Values.backup.destination }}{{ include "stoa.validateBackups" . }}{{ end -}}
 {{- if (.Values.join).enabled }}{{ include "stoa.validateJoin" . }}{{ end -}}
 {{- include "stoa.validateUpgrade" . -}}
 
@@ -94,10 +96,7 @@
   {{- include "stoa.validateResources" (list (print $component ".") (.resources | default dict)) -}}
 {{- end -}}
 {{- range $component, $values := pick .Values "backup" "archiver" -}}
-  {{- $durable := hasPrefix "s3://" .destination -}}
-  {{- range .extraVolumeMounts -}}
-    {{- if hasPrefix (print (clean .mountPath) "/") (print (clean $values.destination) "/") }}{{ $durable = true }}{{ end -}}
-  {{- end -}}
+  {{- $durable := or (hasPrefix "s3://" .destination) (include "stoa.isMounted" (list .destination .extraVolumeMounts)) -}}
   {{- if and .enabled (not $durable) -}}
     {{- fail (printf "%s.destination: must be s3://BUCKET/PATH or a directory under one of %[1]s.extraVolumeMounts" $component) -}}
   {{- end -}}

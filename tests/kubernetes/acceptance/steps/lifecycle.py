@@ -1,6 +1,7 @@
 """Installing, and everything that replaces pods or their certificates."""
 
 import re
+import secrets
 import ssl
 import time
 
@@ -22,6 +23,7 @@ def install(test: Scenario) -> None:
         spec["storageClassName"] = found[1]
     claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "backups"}, "spec": spec}
     test.namespace.create(claim)
+    test.namespace.kubectl("create", "secret", "generic", "backup-key", f"--from-literal=key={secrets.token_hex()}")
     test.release.apply({"clusterVersion": _newest_version(test) - 1, "toolbox": {"podAnnotations": NO_EVICTION}})
     test.settle()
     test.workload = start_workload(test)
