@@ -1,7 +1,8 @@
 # Copy to .github/workflows/ in a repository whose `definitions` directory was created by `stoa export definitions`.
 # Put the node addresses in the variable STOA_SEEDS, and certificates in the secrets STOA_CA, STOA_CERT and STOA_KEY.
 # `runs-on` must select a runner that can reach the cluster and has the `stoa` binary. Pull requests run with its
-# certificates, so keep the repository private.
+# certificates, so keep the repository private. To rebuild aggregates, the runner also needs the Python package with its
+# `offline` extra and access to history. With sources, it needs `stoa-ingest` and the variable STOA_KAFKA_BROKERS too.
 name: definitions
 
 on:
@@ -10,7 +11,7 @@ on:
   push:
     branches: [main]
     paths: [definitions/**]
-  # A merge that deletes data or breaks readers fails. Start the workflow by hand with the kinds that its plan names.
+  # A merge that deletes data, breaks readers or needs a rebuild fails. Start the workflow by hand with the kinds in its error.
   workflow_dispatch:
     inputs:
       accept:
@@ -29,6 +30,7 @@ jobs:
     runs-on: self-hosted
     env:
       STOA_SEEDS: ${{ vars.STOA_SEEDS }}
+      STOA_KAFKA_BROKERS: ${{ vars.STOA_KAFKA_BROKERS }}
       STOA_CERTS: certs
       STOA_PRINCIPAL: git
     steps:

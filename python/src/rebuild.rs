@@ -3,6 +3,7 @@
 use pyo3::prelude::*;
 use stoa_env::RealTransport;
 use stoa_protocol::backup::RestoreSource;
+use stoa_protocol::consequence::Accepted;
 use stoa_protocol::generation::GenerationCommand;
 use stoa_protocol::rebuild::{RebuildCommand, Redefinition};
 use stoa_protocol::source_status::SourceStatus;
@@ -11,7 +12,7 @@ use tokio::sync::oneshot;
 
 use crate::connection::decode;
 use crate::engine::ProcessLocal;
-use crate::error::{invalid, of_admin, of_load};
+use crate::error::{accepted, invalid, of_admin, of_load};
 use crate::group::Group;
 use crate::records::RECORD_DEADLINE;
 
@@ -28,6 +29,7 @@ pub fn check_room(py: Python<'_>, group: &Group, keys: u64, value_bytes: u64) ->
 pub struct Rebuild {
     group: Py<Group>,
     change: Redefinition,
+    accepted: Accepted,
     /// The sender keeps the connection driven, which renews the lease.
     staged: ProcessLocal<Option<(Staged, oneshot::Sender<()>)>>,
 }
@@ -36,9 +38,9 @@ pub struct Rebuild {
 impl Rebuild {
     /// Changes nothing yet. An empty `change` keeps the definitions.
     #[new]
-    fn new(group: Py<Group>, change: &[u8]) -> PyResult<Self> {
+    fn new(group: Py<Group>, change: &[u8], accept: Vec<String>) -> PyResult<Self> {
         let change = if change.is_empty() { Redefinition::default() } else { decode("change", change)? };
-        Ok(Self { group, change, staged: None.into() })
+        Ok(Self { group, change, accepted: accepted(&accept)?, staged: None.into() })
     }
 
     /// The feature group with its new features, also encoded. It is only for decoding, not for writes.
@@ -55,17 +57,26 @@ impl Rebuild {
     fn redefine(&self, py: Python<'_>) -> PyResult<()> {
         let Group { group, engine, .. } = self.group.get();
         let step = (group.definition().id, RebuildCommand::Redefine(self.change.clone()));
-        engine.wait(py, group.client().change_generation(&GenerationCommand::Rebuild(step.into())))?.map_err(of_admin)
+        let client = group.client().accepting(self.accepted);
+        engine.wait(py, client.change_generation(&GenerationCommand::Rebuild(step.into())))?.map_err(of_admin)
     }
 
     /// Returns the generation to fill.
     fn stage(&mut self, py: Python<'_>) -> PyResult<Group> {
         let (Group { group, engine, .. }, (running, ended)) = (self.group.get(), oneshot::channel());
         engine.spawn(async { _ = ended.await });
-        let staged = engine.wait(py, Staged::begin(group, self.change.clone()))?.map_err(of_load)?;
+        let group = group.client().accepting(self.accepted).group_of(group.definition().clone());
+        let staged = engine.wait(py, Staged::begin(&group, self.change.clone()))?.map_err(of_load)?;
         let target = self.open(staged.staged().definition());
         *self.staged = Some((staged, running));
         Ok(target)
+    }
+
+    /// Reports that the records of sources up to this event time were not decoded again.
+    fn keep_archived(&self, py: Python<'_>, newest_us: i64) -> PyResult<()> {
+        let staged = self.running()?.staged();
+        let kept = staged.client().keep_archived(staged.definition().id, newest_us);
+        self.group.get().engine.wait(py, kept)?.map_err(of_admin)
     }
 
     fn pause(&self, py: Python<'_>, duration_us: i64) -> PyResult<()> {

@@ -12,9 +12,10 @@ from uuid import uuid4
 import pytest
 
 import stoa
+from stoa import _native
 from stoa._load_job import LoadJob
 from stoa._program import PROGRAM
-from stoa.errors import Conflict, StoaError
+from stoa.errors import Conflict, StoaError, Unaccepted
 from stoa.offline._repair import rebuild as rebuild_module
 from support import variables
 from test_aggregates import COUNT, FIELDS, NOW, SUM, definition_of, events, read
@@ -71,6 +72,49 @@ def test_apply_rebuilds_once_that_and_the_change_to_a_model_are_accepted(client,
     command(client, "apply", "new.yaml", "--accept", refusal.split()[-1])
     assert client.view("p/ranked@1").get([1], max_age=0).to_dict()["events"] == [0]
     command(client, "plan", "new.yaml", "--check")
+
+
+def test_python_applies_a_rebuild_and_an_aggregate_that_only_moves_is_no_changed_input(client, define):
+    group, view = define(FIELDS, aggregates=[COUNT], event_time="at", history=True)
+    group.write(events(1, 2))
+    names = {"project": "p", "entities": [group.entity]}
+    read_by_model = [stoa.ViewFeature(group.name, "events")]
+    client.apply(stoa.FeatureView(f"{group.entity}_ranked", features=read_by_model, models=["ranker@7"], **names))
+    added = stoa.FeatureView(f"{group.entity}_summed", features=[stoa.ViewFeature(group.name, "spend")], **names)
+    changed = definition_of(group, aggregates=[SUM, COUNT])
+    with pytest.raises(Unaccepted) as refusal:
+        client.apply(changed, added)
+    assert list(refusal.value.accept) == ["rebuild"]
+    wider = [*changed.features, stoa.Feature("brand", "String")]
+    with pytest.raises(Conflict, match=f"(?s)history lacks brand.*`stoa rebuild {group.name} -f FILE` first"):
+        client.apply(definition_of(group, features=wider), accept="rebuild")
+
+    client.apply(changed, added, accept=refusal.value.accept)
+    assert (read(view), read(client.view(added.full_name), "spend")) == (2, pytest.approx(0.3))
+    assert not client.plan(changed, added)
+
+
+@pytest.mark.full
+def test_the_cluster_refuses_a_rebuild_whose_consequences_were_not_accepted(client, define, monkeypatch):
+    group, view = define(FIELDS | {"note": "String"}, aggregates=[COUNT], event_time="at", history=True)
+    group.write([one | {"note": "gift"} for one in events(1, 20)])
+    client.drop("view", view.name, accept="break-readers")
+    names = {"project": "p", "entities": [group.entity], "features": [stoa.ViewFeature(group.name, "events")]}
+    client.apply(ranked := stoa.FeatureView(f"{group.entity}_ranked", models=["ranker@7"], **names))
+    # The TTL follows the longest window.
+    changes = {"aggregates": [replace(COUNT, window="2d")]}
+    kinds = ["expire-rows", "clear-features", "change-model-inputs"]
+    assert rebuild(client, group, status=1, **changes).split()[-1] == ",".join(kinds)
+
+    # A caller that has checked nothing gets as far as the staging.
+    unchecked = _native.Rebuild
+    with monkeypatch.context() as patch, pytest.raises(Unaccepted) as refusal:
+        patch.setattr(_native, "Rebuild", lambda group, change, _: unchecked(group, change, []))
+        client.apply(definition_of(group, **changes), accept=["rebuild", *kinds])
+    assert list(refusal.value.accept) == kinds and "note" in client.group(group.name).features
+
+    rebuild(client, group, "--accept", ",".join(kinds), **changes)
+    assert read(client.view(ranked.full_name)) == 1 and "note" not in client.group(group.name).features
 
 
 @pytest.mark.full
@@ -142,7 +186,7 @@ def test_open_clients_lose_no_write_and_see_no_dip(client, define):
         count = pool.submit(write)
         try:
             rebuild(client, group, aggregates=[SUM, COUNT])
-            rebuild(client, group)
+            rebuild(client, group, "--accept", "expire-rows")
         finally:
             done.set()
     assert [count.result()] == [read(view)] == train(view, now())
@@ -164,7 +208,8 @@ def test_what_cannot_be_rebuilt_is_refused(client, define):
     with LoadJob(group, {}, input="a job") as job:
         assert "a job has not finished" in rebuild(client, group, event_id="item", status=1)
         job.finish([])
-    assert "Nothing was changed" in rebuild(client, group, "--dry-run", aggregates=[replace(COUNT, window="1h")])
+    dry_run = "--dry-run", "--accept", "expire-rows"
+    assert "Nothing was changed" in rebuild(client, group, *dry_run, aggregates=[replace(COUNT, window="1h")])
     assert not client.plan(definition_of(group))
 
     assert "stoa history gaps" in rebuild(client, group, "--allow-incomplete", features=features)

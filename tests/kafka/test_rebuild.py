@@ -40,6 +40,10 @@ def refusal(pipeline, *options):
     return done.stderr
 
 
+def needs_rebuild(pipeline):
+    return f"`stoa rebuild {pipeline.group}`" in pipeline.store.run("health", "--group", pipeline.group).stdout
+
+
 def redefine(pipeline, *definition, **source):
     """Follows the advice of `stoa apply`, and returns the options for the rebuild."""
     with pytest.raises(AssertionError, match=f"stoa rebuild {pipeline.group} -f FILE"):
@@ -111,23 +115,65 @@ def test_data_health_fails_from_the_correction_of_a_source_until_the_rebuild(pip
         source = {"fields": {"amount": "price.gross"}, "filter": f"item.category = '{category}'"}
         pipeline.define(FIELDS, {"aggregates": [SPEND]}, **source, **more)
 
-    def needs_rebuild():
-        return f"`stoa rebuild {pipeline.group}`" in pipeline.store.run("health", "--group", pipeline.group).stdout
-
     pipeline.create(features=FIELDS, group={"aggregates": [SPEND]})
     define("hats")
     pipeline.send(order(), order(), order(item={"category": "hats"}))
     pipeline.ingest()
     define("hats", description="Neither this nor the change before the first record is a correction.")
-    assert not needs_rebuild()
+    assert not needs_rebuild(pipeline)
     define("shoes")
-    pipeline.wait("the problem", lambda: needs_rebuild() or None)
+    pipeline.wait("the problem", lambda: needs_rebuild(pipeline) or None)
     pipeline.store.stoa("backup", pipeline.dir / "backup", "--project", pipeline.project)
     pipeline.store.stoa("restore", pipeline.dir / "backup", "--overwrite", "--yes")
-    pipeline.wait("the problem after a restore", lambda: needs_rebuild() or None)
+    pipeline.wait("the problem after a restore", lambda: needs_rebuild(pipeline) or None)
     pipeline.store.stoa(*arguments(pipeline, "--kafka-only"))
     assert values(pipeline, "spend") == {1: 20}
-    pipeline.wait("the end of the problem", lambda: not needs_rebuild() or None)
+    pipeline.wait("the end of the problem", lambda: not needs_rebuild(pipeline) or None)
+
+
+def test_records_that_a_rebuild_keeps_stay_uncorrected_and_a_correction_changes_the_inputs_of_models(pipeline, spawn):
+    stoa, accept = pipeline.store.stoa, ("--accept", "change-model-inputs")
+    group = {"aggregates": [COUNT, SPEND], "history": True}
+    pipeline.create(features=FIELDS, group=group)
+    view = {"kind": "feature_view", "project": pipeline.project, "name": "all", "version": 1, "entities": ["product"]}
+    features = [{"group": pipeline.group, "feature": one} for one in ("events", "spend")]
+    file = pipeline.dir / "corrected.yaml"
+    file.write_text(
+        (pipeline.store.dir / "definitions.yaml")
+        .read_text()
+        .replace('"format"', '"fields": {"amount": "price.gross"}, "format"')
+    )
+    pipeline.store.apply(json.dumps(view | {"features": features, "models": ["ranker@7"]}))
+    spawn("archive", "--to", pipeline.dir / "history", "--group", pipeline.group)
+    pipeline.send(order(), order(), order())
+    pipeline.start()
+    pipeline.drain()
+    refused = refusal(pipeline, "-f", file)
+    assert "changes spend, an input of model ranker@7" in refused and "changes events" not in refused
+
+    pipeline.define(FIELDS, group, fields={"amount": "price.gross"})
+    pipeline.wait("the problem", lambda: needs_rebuild(pipeline) or None)
+    assert "--accept change-model-inputs" in refusal(pipeline)
+    stoa(*arguments(pipeline, *accept))
+    assert values(pipeline, "spend") == {1: 30}
+    pipeline.wait("the end of the problem", lambda: not needs_rebuild(pipeline) or None)
+
+    # Kafka loses a record, and the rebuild for a new aggregate takes it from history.
+    pipeline.broker.delete_records(pipeline.topic, 1)
+    pipeline.define(FIELDS, group)
+    options = redefine(pipeline, FIELDS, {"aggregates": [COUNT, SPEND, SPEND | {"name": "top", "function": "max"}]})
+    script = "import stoa, sys; stoa.connect().apply(sys.argv[1], accept=['rebuild', 'change-model-inputs'])"
+    environment = pipeline.store.env() | {"STOA_KAFKA_BROKERS": pipeline.broker.address}
+    subprocess.run([os.environ["STOA_PYTHON"], "-c", script, options[1]], env=environment, check=True)
+    assert (values(pipeline, "spend"), values(pipeline, "top")) == ({1: 12}, {1: 10})
+    # Only a pending correction makes this a consequence, and unlike data health, that shows at once.
+    assert "--accept change-model-inputs" in refusal(pipeline, "--keep-archived")
+    stoa(*arguments(pipeline, "--keep-archived", *accept))
+    assert "--accept change-model-inputs" in refusal(pipeline)
+    pipeline.wait("the remaining problem", lambda: needs_rebuild(pipeline) or None)
+    stoa(*arguments(pipeline, "--allow-incomplete", *accept))
+    pipeline.wait("its acceptance", lambda: not needs_rebuild(pipeline) or None)
+    assert values(pipeline, "spend") == {1: 12}
 
 
 def test_a_path_or_filter_that_matches_nothing_is_refused(pipeline):

@@ -95,6 +95,7 @@ def test_a_rollback_undoes_much_later_writes_only_once_that_is_accepted(testbed:
     assert cluster.run("rollback", "shop/scores@1", "--dry-run").code == 0
     cluster.shift(3700)
     cluster.until_ok("clock", "accept", "--force")
+    cluster.must("rollback", "shop/scores@1", "--dry-run")
     cluster.write("shop/scores", {2: 2})
     assert "--accept undo-writes" in cluster.run("rollback", "shop/scores@1", "--yes").output
     cluster.reads("shop/scores", {1: 2, 2: 2})

@@ -41,6 +41,10 @@ def test_an_aggregate_is_added_and_changed_and_named_sets_stay(cluster):
     changed = cluster.definitions(buys([TOP, SUMS[0], SUMS[1] | {"window": "1h"}]), view("shop/top", f"{BUYS}.top"))
     refused = cluster.run("apply", changed)
     assert refused.code == 1 and "--accept rebuild" in refused.output
+    over_http = cluster.http(
+        "/v1/definitions/apply?accept=rebuild", buys([TOP, *SUMS]), cluster.key("ci", "shop", "owner")
+    )
+    assert over_http.status == 409 and f"`stoa rebuild {FULL} -f FILE`" in over_http.body
     cluster.must("apply", changed, "--accept", "rebuild")
     assert trained(cluster) == [[2, 9]] and trained(cluster, "shop/top") == [9]
     for name, of in clients.items():
@@ -52,6 +56,21 @@ def test_an_aggregate_is_added_and_changed_and_named_sets_stay(cluster):
     cluster.apply(buys([TOP, SUMS[0], SUMS[1] | {"window": "1h"}], online=True))
     cluster.must("history", "refill", FULL)
     assert cluster.read(BUYS, [1]) == [[4, 30]] and cluster.read("shop/top", [1]) == [20]
+
+
+@pytest.mark.full
+def test_a_model_that_the_owner_cannot_see_must_be_accepted(cluster):
+    start(cluster)
+    cluster.apply(project("ads"), grant(BUYS, "ads", "total"))
+    cluster.apply(view("ads/spend", f"{BUYS}.total") | {"models": ["bidder@2"]})
+    cluster.write(BUYS, {1: 9})
+    changed = cluster.definitions(buys([SUMS[0], SUMS[1] | {"function": "min"}]))
+    change = "apply", changed, "--api-key", cluster.key("ci", "shop", "owner"), "--accept"
+    refused = cluster.run(*change, "rebuild").output
+    assert "changes total, an input of a model of another project" in refused and "bidder" not in refused
+    cluster.must(*change, refused.split()[-1])
+    cluster.write(BUYS, {1: 4})
+    assert trained(cluster) == [[2, 4]]
 
 
 @pytest.mark.full

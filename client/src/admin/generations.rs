@@ -15,17 +15,21 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use stoa_env::Transport;
 use stoa_protocol::about::{FullName, Subject};
-use stoa_protocol::added_operations::{AddedKind, AnyKind, ChangeGeneration, ListGenerations};
+use stoa_protocol::added_operations::{AddedKind, AnyKind, ListGenerations};
 use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::change_position::ChangePosition;
+use stoa_protocol::consequence::Consequence;
 use stoa_protocol::generation::{Fenced, Fill, GenerationCommand, Generations, Origin};
-use stoa_protocol::message::{NodeStatus, ReplicaStatus};
+use stoa_protocol::message::{Empty, NodeStatus, ReplicaStatus};
 use stoa_protocol::rebuild::{RebuildCommand, Redefinition};
-use stoa_protocol::{DecodeError, ErrorClass, FeatureGroup, FeatureGroupId, NodeId, ViewId};
+use stoa_protocol::review::ReviewRequest;
+use stoa_protocol::versions::{EXACT_VERSION, GENERATIONS_VERSION};
+use stoa_protocol::{DecodeError, ErrorClass, FeatureGroup, FeatureGroupId, NodeId, ViewId, Wire};
 
 use crate::admin::backup::RETRY_LIMIT;
 use crate::cluster::client::{Client, OPEN_DEADLINE};
 use crate::cluster::leader_call::{ATTEMPT_LIMIT, Resend};
+use crate::cluster::older_nodes::operation_upgrade_needed;
 use crate::error::{AdminError, WriteError, admin_error, local_error};
 
 const FENCES_IN_FLIGHT_MAX: usize = 32;
@@ -141,10 +145,42 @@ impl<T: Transport> Client<T> {
     ///
     /// # Errors
     /// [`AdminError`]. Writers may replace rows, and owners may also roll back and discard. All else needs an operator.
+    /// It is `Unaccepted` unless [the consequences](Self::assess_generation) are [accepted](Self::accepting).
     pub async fn change_generation(&self, command: &GenerationCommand) -> Result<(), AdminError> {
-        self.ask_added::<ChangeGeneration>("generation change", command, RETRY_LIMIT).await?;
+        let kind = ("generation change", AnyKind::Added(AddedKind::ChangeGeneration));
+        let to_review = || ReviewRequest::Generation(command.clone());
+        let done = Box::pin(self.ask_to_change::<Empty>(kind, command.to_bytes(), to_review, RETRY_LIMIT)).await;
+        done.map_err(|error| operation_upgrade_needed(error, GENERATIONS_VERSION))?;
         self.sync_version().await;
         Ok(())
+    }
+
+    /// What a rebuild or rollback would destroy or break. A rejection is left to the command itself.
+    ///
+    /// # Errors
+    /// [`AdminError`], if the cluster does not respond.
+    pub async fn assess_generation(&self, command: GenerationCommand) -> Result<Vec<Consequence>, AdminError> {
+        let assessment = Box::pin(self.assess(&ReviewRequest::Generation(command), Vec::new(), RETRY_LIMIT)).await;
+        match assessment.failure {
+            None | Some(AdminError::Rejected { .. }) => Ok(assessment.consequences().cloned().collect()),
+            Some(error) => Err(error),
+        }
+    }
+
+    /// Sends [`RebuildCommand::KeepArchived`], unless the cluster is too old to record corrections.
+    ///
+    /// # Errors
+    /// [`AdminError`]: rejected if the generation was discarded.
+    pub async fn keep_archived(&self, staged: FeatureGroupId, newest_us: i64) -> Result<(), AdminError> {
+        for node in self.inner.shared.routes().nodes() {
+            match self.status(node, STATUS_LIMIT).await {
+                Ok(status) if status.cluster_version < EXACT_VERSION => return Ok(()),
+                Ok(_) => break,
+                Err(_) => {}
+            }
+        }
+        let step = (staged, RebuildCommand::KeepArchived(newest_us));
+        self.change_generation(&GenerationCommand::Rebuild(step.into())).await
     }
 
     /// Makes every partition of a feature group log the newest schema of one of its generations, and waits until each

@@ -99,7 +99,8 @@ pub async fn apply(
     wanted: Extended<Vec<Definition>>,
     delete: Delete,
 ) -> anyhow::Result<Applied> {
-    if delete == Delete::Nothing && wanted.extensions.is_empty() && !supports_changes(client).await {
+    let is_plain = delete == Delete::Nothing && wanted.extensions.is_empty() && wanted.omissions.is_empty();
+    if is_plain && !supports_changes(client).await {
         let answer = client.apply(wanted.base, APPLY_DEADLINE).await?;
         let (defined, unchanged) = (answer.created as usize, answer.unchanged as usize);
         return Ok(Applied { defined, ..Applied::nothing(unchanged, answer.version) });

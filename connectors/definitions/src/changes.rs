@@ -17,6 +17,7 @@ use stoa_protocol::history::{HistoryDefinition, HistorySetting};
 use stoa_protocol::logging::log_name;
 use stoa_protocol::map::SHARED_POOL;
 use stoa_protocol::memory_quota::MemoryQuota;
+use stoa_protocol::rebuild::Redefinition;
 use stoa_protocol::source::SourceDefinition;
 use stoa_protocol::view::ViewDefinition;
 
@@ -306,7 +307,28 @@ impl Changes {
     /// Builds the change request. Its preconditions make it fail if the affected definitions have changed since the
     /// comparison.
     pub fn request(&self) -> ChangeRequest {
-        let changing = || self.pairs.iter().filter(|(_, pair)| !pair.is_unchanged() && !pair.awaits_rebuild);
+        self.request_for(&|pair| !pair.awaits_rebuild)
+    }
+
+    /// What a rebuild of a feature group changes: its definition and its existing sources. The rest is left to an apply.
+    pub fn redefinition(&self, group: &FullName) -> Redefinition {
+        let own = Subject::Group(group.clone());
+        let is_included = |pair: &Pair| match &pair.before.definition {
+            Some(Definition::Source(source)) => source.group == *group,
+            other => other.as_ref().and_then(Definition::subject).as_ref() == Some(&own),
+        };
+        let (request, mut change) = (self.with_extensions(self.request_for(&is_included)), Redefinition::default());
+        (change.definitions, change.extensions) = (request.base.definitions, request.extensions);
+        change.definitions.retain(|definition| match definition {
+            Definition::About(about) => about.subject == own,
+            other => matches!(other, Definition::Group(_) | Definition::Source(_)),
+        });
+        change.extensions.remove(&own);
+        change
+    }
+
+    fn request_for(&self, is_included: &dyn Fn(&Pair) -> bool) -> ChangeRequest {
+        let changing = || self.pairs.iter().filter(|(_, pair)| !pair.is_unchanged() && is_included(pair));
         let has_metadata = |subject: &Subject| {
             self.wanted.iter().any(|wanted| matches!(wanted, Definition::About(about) if about.subject == *subject))
         };
@@ -336,7 +358,7 @@ impl Changes {
         let changes = |definition: &&Definition| {
             let pair = &self.pairs[&definition.id().document()];
             match definition {
-                _ if pair.awaits_rebuild => false,
+                _ if !is_included(pair) => false,
                 // `history: false` must not need cluster version 12.
                 Definition::History(_) => pair.before.history != pair.after.history,
                 Definition::Location(_) => pair.before.location != pair.after.location,
@@ -351,7 +373,10 @@ impl Changes {
 
     /// [`Self::request`] with extensions.
     pub fn request_extended(&self) -> Extended<ChangeRequest> {
-        let mut request = self.request();
+        self.with_extensions(self.request())
+    }
+
+    fn with_extensions(&self, mut request: ChangeRequest) -> Extended<ChangeRequest> {
         let extensions = replacements(&request.definitions, |subject| {
             let Pair { before, after, .. } = &self.pairs[&DefinitionId::Of(subject.clone())];
             [Some(&before.extensions), Some(&after.extensions)]

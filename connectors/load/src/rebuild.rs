@@ -1,6 +1,6 @@
 //! The cluster's side of `stoa rebuild`. `python/package/stoa/offline/_repair/rebuild.py` fills the generation.
 
-use stoa_client::{CONFIRM_LIMIT, Group};
+use stoa_client::{AdminError, CONFIRM_LIMIT, Group};
 use stoa_env::{Entropy, OsEntropy, Transport};
 use stoa_protocol::backup::RestoreSource;
 use stoa_protocol::generation::{Cause, Fill, GenerationCommand};
@@ -48,7 +48,10 @@ impl<T: Transport> Rebuild<T> {
         let (client, group) = (current.client(), current.definition());
         let lease = Lease::take(client, &group.full_name()).await.map_err(failed(group))?;
         let fill = Fill::new(Cause::Rebuild, OsEntropy.next_u64(), 0);
-        let staged = client.stage_rebuild(group, fill, change).await.map_err(failed(group))?;
+        let staged = client.stage_rebuild(group, fill, change).await.map_err(|error| match error {
+            AdminError::Unaccepted(refusal) => refusal.into(),
+            other => failed(group)(other),
+        })?;
         Ok(Self { current: current.clone(), staged: client.group_of(staged), lease })
     }
 

@@ -264,6 +264,7 @@ impl MetadataCommand {
                 let (change, least) = match &step.1 {
                     RebuildCommand::Stage((_, change)) => (change, STREAMS_VERSION),
                     RebuildCommand::Redefine(change) => (change, stoa_protocol::versions::OFFLINE_REBUILD_VERSION),
+                    RebuildCommand::KeepArchived(_) => return stoa_protocol::versions::EXACT_VERSION,
                     _ => return STREAMS_VERSION,
                 };
                 let extensions = change.extensions.values().map(Extensions::version);

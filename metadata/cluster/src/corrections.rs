@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use stoa_catalog::Catalog;
 use stoa_protocol::FeatureGroupId;
 use stoa_protocol::generation::Cause;
+use stoa_protocol::rebuild::Redefinition;
 use stoa_protocol::tagged::Tag;
 use stoa_protocol::versions::EXACT_VERSION;
 
@@ -39,6 +40,26 @@ impl ClusterMetadata {
             let last_us = read.map(|partition| partition.reported_us).max().max(all.get(&source.group).copied());
             all.extend(last_us.map(|us| (source.group, us)));
         }
+        self.set_corrections(all);
+    }
+
+    /// For a rebuild that keeps the records up to `newest_us` as they were read. They stay uncorrected, whether their
+    /// source has changed earlier or changes with the rebuild.
+    pub(crate) fn keep_correction(
+        &mut self,
+        (current, staged): (FeatureGroupId, FeatureGroupId),
+        change: &Redefinition,
+        newest_us: i64,
+    ) {
+        let mut all = self.corrections();
+        let known = self.catalog.group(current);
+        let corrects = known.is_some_and(|known| !self.catalog.remapped_aggregates(&known.group, change).is_empty());
+        let until_us = if corrects { Some(newest_us) } else { all.get(&current).map(|us| newest_us.min(*us)) };
+        all.extend(until_us.map(|us| (staged, us.max(0))));
+        self.set_corrections(all);
+    }
+
+    fn set_corrections(&mut self, all: BTreeMap<FeatureGroupId, i64>) {
         let all = Vec::from_iter(all.into_iter().filter(|(id, _)| !self.is_deleted(*id)));
         self.fields.set(CORRECTIONS, (!all.is_empty()).then_some(&Corrections { all }));
     }

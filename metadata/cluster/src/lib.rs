@@ -18,6 +18,7 @@ pub mod extended;
 pub mod external_record;
 pub mod federation;
 mod generations;
+mod hazards;
 pub mod health;
 pub mod history_starts;
 mod kept_drops;

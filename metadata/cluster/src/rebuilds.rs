@@ -80,6 +80,9 @@ impl ClusterMetadata {
                 self.catalog.fence_generation(current);
                 self.put_rebuild(Rebuild { paused_until_us: now_us + (*us).clamp(0, PAUSE_US_MAX), ..rebuild });
             }
+            RebuildCommand::KeepArchived(newest_us) => {
+                self.keep_correction((current, *id), &rebuild.sources, *newest_us)
+            }
             RebuildCommand::Switch(Handover { start, sources, .. }) => {
                 if now_us + PAUSE_MARGIN_US > rebuild.paused_until_us {
                     return reject(

@@ -3,5 +3,6 @@
 
 mod hazards;
 pub(crate) mod lineage;
+mod model_inputs;
 mod review;
 pub(crate) mod search;

@@ -2,15 +2,19 @@
 //! [`stream`](StreamName). Sources that share a topic and aggregates advance independently, so each needs its own
 //! offset marks.
 
+use std::collections::BTreeSet;
+
 use stoa_protocol::about::Subject;
+use stoa_protocol::aggregate::Options;
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::extension::options::{AllowOverlap, Documentation, StreamName};
 use stoa_protocol::extension::{Extension, Extensions};
+use stoa_protocol::rebuild::Redefinition;
 use stoa_protocol::source::{Deletes, RecordFormat, SourceDefinition};
-use stoa_protocol::source_shape::{Explode, Shape, SourceFilter};
+use stoa_protocol::source_shape::{Computed, Explode, Shape, SourceFilter};
 use stoa_protocol::source_status::SourceAction;
 use stoa_protocol::versions::STREAMS_VERSION;
-use stoa_protocol::{ErrorBody, ErrorCode};
+use stoa_protocol::{ErrorBody, ErrorCode, FeatureGroup};
 
 use crate::context::ApplyContext;
 use crate::error::{bad_request, reject};
@@ -65,6 +69,24 @@ impl Catalog {
                     old.group == source.group && before.mapping(&old.definition) != self.mapping(&source.definition)
                 })
         })
+    }
+
+    /// The positions of the aggregates whose events differ once a rebuild has changed the sources of `group`.
+    pub fn remapped_aggregates(&self, group: &FeatureGroup, change: &Redefinition) -> BTreeSet<u16> {
+        let ids = Options::of(&group.features).event_id.map(|id| id.columns).unwrap_or_default();
+        let is_remapped = |inputs: &[u16], new: &SourceDefinition| {
+            let Some(KnownSource { definition: old, .. }) = self.source(&new.full_name()) else { return false };
+            let is_used = |column: &str| {
+                group.event_time.as_deref() == Some(column)
+                    || group.entity.keys.iter().any(|key| key.name == column)
+                    || group.feature(column).is_some_and(|at| inputs.contains(&at) || ids.contains(&at))
+            };
+            let had = self.options_of(old);
+            let has = change.extensions.get(&Subject::Source(new.full_name())).unwrap_or(&had);
+            old.start != new.start || mapping(old, &had, &is_used) != mapping(new, has, &is_used)
+        };
+        let remapped = group.aggregate_inputs().filter(|(_, of)| change.sources().any(|new| is_remapped(of, new)));
+        remapped.map(|(at, _)| at).collect()
     }
 
     /// The options of a source, if it has any.
@@ -160,9 +182,7 @@ impl Catalog {
 
     /// What decides the events that a source makes of its records.
     fn mapping(&self, source: &SourceDefinition) -> impl PartialEq + use<> {
-        let shapes_rows = |name: &str| ![Documentation::NAME, StreamName::NAME, AllowOverlap::NAME].contains(&name);
-        let options = Vec::from_iter(self.options_of(source).fields().filter(|(name, _)| shapes_rows(name)));
-        (source.fields.clone(), source.event_time.clone(), source.hopsworks_group_id, options)
+        mapping(source, &self.options_of(source), &|_| true)
     }
 
     fn counts_repeats(&self, source: &SourceDefinition) -> bool {
@@ -194,6 +214,16 @@ impl Catalog {
     fn options_of(&self, source: &SourceDefinition) -> Extensions {
         self.source_options(source).cloned().unwrap_or_default()
     }
+}
+
+/// What decides which events a source makes of its records, and their values in some columns.
+fn mapping(source: &SourceDefinition, options: &Extensions, is_used: &dyn Fn(&str) -> bool) -> impl PartialEq + use<> {
+    let computed = options.value::<Computed>().ok().flatten().map(|of| of.columns).unwrap_or_default();
+    let columns = [&source.fields, &computed]
+        .map(|columns| Vec::from_iter(columns.iter().filter(|(column, _)| is_used(column)).cloned()));
+    let others = [Computed::NAME, Documentation::NAME, StreamName::NAME, AllowOverlap::NAME];
+    let options = Vec::from_iter(options.fields().filter(|(name, _)| !others.contains(&name.as_str())));
+    (columns, source.event_time.clone(), source.hopsworks_group_id, options)
 }
 
 fn sources(definitions: &[Definition]) -> impl DoubleEndedIterator<Item = &SourceDefinition> {

@@ -1,18 +1,19 @@
-//! How the cluster enforces the [consequences](crate::consequence) of a change of definitions.
+//! How the cluster enforces the [consequences](crate::consequence) of a change of definitions or generations.
 //!
 //! 1. The metadata leader derives the *hazards* of the change from the catalog: what it can destroy or break.
 //! 2. The client measures each hazard, in every cluster that serves its subject. That gives a consequence.
 //! 3. The leader refuses the change unless each hazard was found harmless, or its kind is accepted.
 
-use crate::OnExpired;
 use crate::catalog::{Definition, GroupDefinition};
 use crate::control::consequence::{Accepted, ConsequenceKind};
 use crate::extension::Extensions;
 use crate::extension::options::{OfflineOnly, StreamName};
 use crate::model::about::{DefinitionId, FullName, Subject};
+use crate::model::aggregate::writable_count;
 use crate::wire::tagged::Tag;
+use crate::{Feature, OnExpired};
 
-/// On a request that changes definitions. Without it, nothing is accepted.
+/// On a request that changes definitions or generations. Without it, nothing is accepted.
 pub const ACCEPTANCE: Tag<Acceptance> = Tag::new(3);
 /// In the response to a review that has a client version.
 pub const HAZARDS: Tag<Hazards> = Tag::new(1);
@@ -40,10 +41,15 @@ pub enum Hazard {
     TrainingSets(FullName),
     /// The views of this project that have lost their grant on a feature group, and are dropped implicitly.
     UngrantedViews((FullName, String)),
+    /// The models whose views read this aggregate, which a rebuild changes.
+    ModelInputs((FullName, String)),
+    /// The writes after this time, which a rollback undoes.
+    LaterWrites((FullName, i64)),
 }
 crate::wire_enum!(Hazard {
     1 => Rows(x), 2 => OnlineRows(x), 3 => OldRows(x), 4 => OldHistory(x), 5 => Values(x), 6 => Checkpoints(x),
-    7 => Readers(x), 8 => ViewReaders(x), 9 => TrainingSets(x), 10 => UngrantedViews(x),
+    7 => Readers(x), 8 => ViewReaders(x), 9 => TrainingSets(x), 10 => UngrantedViews(x), 11 => ModelInputs(x),
+    12 => LaterWrites(x),
 });
 
 impl Hazard {
@@ -92,8 +98,15 @@ impl Hazard {
         {
             hazards.push(Self::OldRows((name.clone(), ttl.after_us)));
         }
-        let dropped = old.features.iter().zip(&new.features).filter(|(old, new)| new.dropped && !old.dropped);
-        hazards.extend(dropped.map(|(old, _)| Self::Values((name.clone(), old.name.clone()))));
+        let dropped: Vec<&Feature> = if writable_count(&old.features) == old.features.len() {
+            let pairs = old.features.iter().zip(&new.features);
+            pairs.filter(|(old, new)| new.dropped && !old.dropped).map(|(old, _)| old).collect()
+        } else {
+            // A rebuild can move and omit fields. An omitted aggregate is no loss, because it can be computed again.
+            let stays = |old: &Feature| new.features.iter().any(|new| !new.dropped && new.is_called(&old.name));
+            old.features[..writable_count(&old.features)].iter().filter(|old| !old.dropped && !stays(old)).collect()
+        };
+        hazards.extend(dropped.into_iter().map(|old| Self::Values((name.clone(), old.name.clone()))));
         hazards
     }
 
@@ -106,6 +119,8 @@ impl Hazard {
             Self::Checkpoints(_) => ConsequenceKind::DeleteCheckpoints,
             Self::Readers(_) | Self::ViewReaders(_) => ConsequenceKind::BreakReaders,
             Self::TrainingSets(_) | Self::UngrantedViews(_) => ConsequenceKind::DeleteTrainingSets,
+            Self::ModelInputs(_) => ConsequenceKind::ChangeModelInputs,
+            Self::LaterWrites(_) => ConsequenceKind::UndoWrites,
         }
     }
 
@@ -118,6 +133,8 @@ impl Hazard {
             | Self::OldHistory(group)
             | Self::Values((group, _))
             | Self::ViewReaders(group)
+            | Self::ModelInputs((group, _))
+            | Self::LaterWrites((group, _))
             | Self::UngrantedViews((group, _)) => Subject::Group(group.clone()),
             Self::Checkpoints(source) => Subject::Source(source.clone()),
             Self::Readers(subject) => subject.clone(),

@@ -3,6 +3,7 @@
 
 use crate::control::catalog::change::ChangeRequest;
 use crate::control::catalog::drops::DropRequest;
+use crate::control::lifecycle::generation::GenerationCommand;
 use crate::model::about::Subject;
 use crate::options::extension::Extended;
 
@@ -14,8 +15,10 @@ pub enum ReviewRequest {
     Change(ReviewedChange),
     /// A drop.
     Drop(DropRequest),
+    /// A change of generations. Only its [hazards](crate::hazard) are reviewed.
+    Generation(GenerationCommand),
 }
-crate::wire_enum!(ReviewRequest { 1 => Change(x), 2 => Drop(x) });
+crate::wire_enum!(ReviewRequest { 1 => Change(x), 2 => Drop(x), 3 => Generation(x) });
 
 /// A change, and where to check `personal` marks afterwards.
 #[derive(Debug, Clone, PartialEq)]

@@ -176,6 +176,27 @@ impl Switch {
     pub fn creation(id: FeatureGroupId, fill: Fill) -> Self {
         Self { from: id, to: id, at_us: fill.started_us, fill }
     }
+
+    /// Whether it returns to earlier rows, of the previous generation or of history.
+    pub fn is_rollback(&self) -> bool {
+        matches!(self.fill.cause, Cause::Rollback | Cause::History)
+    }
+}
+
+/// The switches without each rollback that was undone, and without the switch that undid it.
+pub fn in_effect(switches: &[Switch]) -> Vec<Switch> {
+    let mut kept = Vec::<Switch>::new();
+    for switch in switches {
+        let undoes = |last: &Switch| match switch.fill.cause {
+            Cause::Rollback => switch.to == last.from,
+            Cause::History => switch.fill.data_as_of_us == last.at_us - 1,
+            _ => false,
+        };
+        if kept.pop_if(|last| last.is_rollback() && undoes(last)).is_none() {
+            kept.push(*switch);
+        }
+    }
+    kept
 }
 
 /// The generations of a feature group.

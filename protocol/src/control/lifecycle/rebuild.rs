@@ -48,8 +48,13 @@ pub enum RebuildCommand {
     /// The only step for an offline-only feature group, which has no rows to compute. It switches to an empty
     /// generation with the new definitions, and sources keep their checkpoints. Needs cluster version 25.
     Redefine(Redefinition),
+    /// The staged generation has records of sources up to this event time as they were decoded earlier, so a correction
+    /// of a source outlasts the switch. Needs cluster version 25.
+    KeepArchived(i64),
 }
-crate::wire_enum!(RebuildCommand { 1 => Stage(x), 2 => Pause(x), 3 => Switch(x), 4 => Redefine(x) });
+crate::wire_enum!(RebuildCommand {
+    1 => Stage(x), 2 => Pause(x), 3 => Switch(x), 4 => Redefine(x), 5 => KeepArchived(x),
+});
 
 /// A step, and the generation that it applies to.
 pub type RebuildStep = (FeatureGroupId, RebuildCommand);

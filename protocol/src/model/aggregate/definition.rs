@@ -76,6 +76,11 @@ impl Aggregate {
         Self { function, of, window_us, hop_us: hop_us.unwrap_or(SECOND_US), filter: None }
     }
 
+    /// Whether it can still count an event of this age.
+    pub fn covers(&self, age_us: i64) -> bool {
+        self.is_lifetime() || age_us < self.window_us + self.hop_us
+    }
+
     /// Whether it covers all events of a key.
     pub fn is_lifetime(&self) -> bool {
         (self.window_us, self.hop_us) == (LIFETIME, LIFETIME)

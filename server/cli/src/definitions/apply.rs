@@ -1,12 +1,7 @@
 //! `stoa apply`: applies definition files to the catalog.
 
 use clap::Args;
-use stoa_client::Client;
-use stoa_definitions::{Applied, Changes, ConsequenceJson, Delete, plan_rebuilds};
-use stoa_env::QuicTransport;
-use stoa_protocol::catalog::Definition;
-use stoa_protocol::consequence::Accepted;
-use stoa_protocol::extension::Extended;
+use stoa_definitions::{Applied, ConsequenceJson, rebuilds_before_apply};
 
 use crate::common::accept::{self, AcceptArgs};
 use crate::common::confirm::{confirm, confirm_clusters};
@@ -41,9 +36,12 @@ impl ApplyCommand {
     pub async fn run(self) -> anyhow::Result<u8> {
         let definitions = self.files.load()?;
         let client = self.options.connect.client().await?;
-        let accepted = self.rebuild_first(&client, &definitions).await?;
+        let (accepted, delete) = (self.accept.accepted().and(self.files.accepted()), self.files.deletes());
         let apply = async |accepted| {
-            stoa_definitions::apply(&client.accepting(accepted), definitions.clone(), self.files.deletes()).await
+            for rebuild in rebuilds_before_apply(&client, &definitions, delete, accepted).await? {
+                RebuildCommand::run_before_apply(&self.options.connect, rebuild)?;
+            }
+            stoa_definitions::apply(&client.accepting(accepted), definitions.clone(), delete).await
         };
         let Applied { defined, unchanged, deleted, dropped, losses, consequences, version, warnings, .. } =
             accept::asking(accepted, apply).await?;
@@ -66,30 +64,5 @@ impl ApplyCommand {
         let deleted = if deleted > 0 { format!(", {deleted} deleted") } else { String::new() };
         print_line(&format!("{defined} defined, {unchanged} unchanged{deleted}; catalog version {version}"))?;
         Ok(status)
-    }
-
-    /// Runs the rebuilds that the definitions need, if all their consequences are accepted. Returns what is accepted.
-    async fn rebuild_first(
-        &self,
-        client: &Client<QuicTransport>,
-        definitions: &Extended<Vec<Definition>>,
-    ) -> anyhow::Result<Accepted> {
-        let accepted = self.accept.accepted().and(self.files.accepted());
-        let mut aggregated = definitions.clone();
-        aggregated.base.retain(Definition::has_aggregates);
-        if aggregated.base.is_empty() {
-            return Ok(accepted);
-        }
-        let mut changes = Changes::find_extended(client, aggregated, Delete::Nothing).await?;
-        plan_rebuilds(client, &mut changes).await?;
-        if changes.rebuilds().is_empty() {
-            return Ok(accepted);
-        }
-        let planned = stoa_definitions::plan(client, definitions.clone(), self.files.deletes()).await?;
-        let accepted = accepted.check(&planned.consequences).map_or_else(accept::ask, |()| Ok(accepted))?;
-        for group in planned.changes.rebuilds() {
-            RebuildCommand::run_before_apply((client, &self.options.connect), group, definitions.clone()).await?;
-        }
-        Ok(accepted)
     }
 }

@@ -4,17 +4,15 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use clap::Args;
 use serde::Serialize;
-use serde_json::json;
-use stoa_definitions::{Changes, Delete, load_files_extended, plan_rebuilds};
+use serde_json::{Value, json};
+use stoa_definitions::{Changes, Delete, assess_rebuild, load_files_extended, rebuild_job};
 use stoa_env::QuicTransport;
-use stoa_protocol::Wire;
 use stoa_protocol::about::{DefinitionId, FullName, Subject};
 use stoa_protocol::catalog::Definition;
 use stoa_protocol::checks::Checks;
-use stoa_protocol::consequence::ConsequenceKind;
 use stoa_protocol::extension::Extended;
 use stoa_protocol::rebuild::Redefinition;
 use stoa_runtime::cli::Connect;
@@ -75,39 +73,31 @@ impl RebuildCommand {
             "{name} has no aggregates to rebuild. Change it or its source with `stoa apply`, and read the topic again \
              with `stoa source rewind SOURCE --to earliest`. To replace all rows, use `stoa load --replace`"
         );
-        let mut change = Redefinition::default();
+        let (group, mut change) = (self.name()?, Redefinition::default());
         if !self.files.is_empty() {
-            let mut changes = self.changes(&client, load_files_extended(&self.files)?).await?;
-            change = self.redefinition(&client, &changes).await?;
-            plan_rebuilds(&client, &mut changes).await?;
+            let changes = self.changes(&client, load_files_extended(&self.files)?).await?;
+            change = changes.redefinition(&group);
+            if let Some(options) = changes.request_extended().extensions.get(&Subject::Group(group.clone()))
+                && options.value::<Checks>()?.unwrap_or_default() != *opened.checker().checks()
+            {
+                note("the rebuild keeps the current checks, until `stoa apply` changes them");
+            }
             if !self.json && !changes.is_empty() {
                 print_text(changes.text().trim_end())?;
             }
-            let of_models = changes.consequences().filter(|one| one.kind != ConsequenceKind::Rebuild);
-            self.accept.accepted().check(of_models).or_else(|refusal| accept::ask(refusal).map(drop))?;
         }
-        python::execute(&self.options.connect, self.job(&change)?)
+        let (consequences, accepted) = (assess_rebuild(&client, &group, change.clone()).await?, self.accept.accepted());
+        let accepted = accepted.check(&consequences).map_or_else(accept::ask, |()| Ok(accepted))?;
+        accept::report(&consequences);
+        let options = python::job("rebuild", &self)?;
+        python::execute(&self.options.connect, job(options, rebuild_job(&group, &change, accepted), &self.options)?)
     }
 
-    /// Rebuilds for `stoa apply`, which has checked the consequences. The Kafka options come from the environment.
-    pub(crate) async fn run_before_apply(
-        (client, connect): (&Client, &Connect),
-        group: &FullName,
-        wanted: Extended<Vec<Definition>>,
-    ) -> anyhow::Result<()> {
-        let command = Self {
-            group: group.to_string(),
-            files: Vec::new(),
-            kafka_only: false,
-            keep_archived: false,
-            allow_incomplete: false,
-            dry_run: false,
-            json: false,
-            accept: AcceptArgs::default(),
-            options: KafkaOptions::from_environment(connect.clone()),
-        };
-        let change = command.redefinition(client, &command.changes(client, wanted).await?).await?;
-        let done = python::command(connect, command.job(&change)?)?.stderr(Stdio::inherit()).output()?;
+    /// Runs a [`rebuild_job`] for `stoa apply`. The Kafka options come from the environment.
+    pub(crate) fn run_before_apply(connect: &Connect, rebuild: Value) -> anyhow::Result<()> {
+        let group = rebuild["group"].as_str().unwrap_or_default().to_owned();
+        let job = job(json!({"command": "rebuild"}), rebuild, &KafkaOptions::from_environment(connect.clone()))?;
+        let done = python::command(connect, job)?.stderr(Stdio::inherit()).output()?;
         // Standard output belongs to `stoa apply`, which may print JSON.
         String::from_utf8_lossy(&done.stdout).lines().for_each(note);
         ensure!(
@@ -117,41 +107,31 @@ impl RebuildCommand {
         Ok(())
     }
 
-    fn job(&self, change: &Redefinition) -> anyhow::Result<serde_json::Value> {
-        let mut job = python::job("rebuild", self)?;
-        job["change"] = String::from_iter(change.to_bytes().iter().map(|byte| format!("{byte:02x}"))).into();
-        job["changes_sources"] = change.sources().next().is_some().into();
-        job["reader"] = self.options.job(json!({"kind": "rebuild", "group": self.group}))?;
-        job["program"] = find_program().to_string_lossy().into();
-        Ok(job)
-    }
-
-    fn subject(&self) -> anyhow::Result<Subject> {
-        Ok(Subject::Group(FullName::parse("the name of a feature group", &self.group)?))
+    fn name(&self) -> anyhow::Result<FullName> {
+        Ok(FullName::parse("the name of a feature group", &self.group)?)
     }
 
     /// How definitions differ from the feature group and its existing sources. All else is left to `stoa apply`.
     async fn changes(&self, client: &Client, mut wanted: Extended<Vec<Definition>>) -> anyhow::Result<Changes> {
         let id = client.group(&self.group).await?.definition().id;
         let sources = client.sources(None, REQUEST_LIMIT).await?.sources.into_iter().filter(|of| of.group == id);
-        let subjects =
-            Vec::from_iter(sources.map(|of| Subject::Source(of.definition.full_name())).chain([self.subject()?]));
+        let subjects = Vec::from_iter(
+            sources.map(|of| Subject::Source(of.definition.full_name())).chain([Subject::Group(self.name()?)]),
+        );
         wanted.base.retain(|definition| {
             matches!(definition.id(), DefinitionId::Of(of) | DefinitionId::About(of) if subjects.contains(&of))
         });
         ensure!(!wanted.base.is_empty(), "the files define neither {} nor one of its sources", self.group);
         Changes::find_extended(client, wanted, Delete::Nothing).await
     }
+}
 
-    async fn redefinition(&self, client: &Client, changes: &Changes) -> anyhow::Result<Redefinition> {
-        let (mut change, request, own) = (Redefinition::default(), changes.request_extended(), self.subject()?);
-        (change.definitions, change.extensions) = (request.base.definitions, request.extensions);
-        change.definitions.retain(|one| !matches!(one, Definition::About(about) if about.subject != own));
-        if let Some(options) = change.extensions.remove(&own)
-            && options.value::<Checks>()?.unwrap_or_default() != *client.group(&self.group).await?.checker().checks()
-        {
-            note("the rebuild keeps the current checks, until `stoa apply` changes them");
-        }
-        Ok(change)
+/// Joins the options of a command, a [`rebuild_job`] and the job of its Kafka reader.
+fn job(mut job: Value, rebuild: Value, kafka: &KafkaOptions) -> anyhow::Result<Value> {
+    for (name, value) in rebuild.as_object().context("a job is an object")? {
+        job[name] = value.clone();
     }
+    job["reader"] = kafka.job(json!({"kind": "rebuild", "group": job["group"]}))?;
+    job["program"] = find_program().to_string_lossy().into();
+    Ok(job)
 }

@@ -14,11 +14,12 @@ use stoa_client::{AdminError, FencedGeneration};
 use stoa_env::QuicTransport;
 use stoa_erasure::count;
 use stoa_load::details;
-use stoa_protocol::ErrorCode;
 use stoa_protocol::about::{FullName, Subject};
-use stoa_protocol::generation::{GenerationCommand, Generations};
+use stoa_protocol::consequence::{Accepted, ConsequenceKind};
+use stoa_protocol::generation::{GenerationCommand, Generations, in_effect};
 use stoa_protocol::search::LineageRequest;
 use stoa_protocol::text::timestamp;
+use stoa_protocol::{ErrorCode, FeatureGroupId};
 
 use self::drops::{Dropped, Drops};
 use self::target::Target;
@@ -128,8 +129,7 @@ impl RollbackCommand {
             return self
                 .run_job(json!({"offline": false, "to_us": load.started_us, "undoes": undoes, "exact": is_exact}));
         }
-        let switches =
-            if self.to.is_none() { target::in_effect(&generations.switches) } else { generations.switches.clone() };
+        let switches = if self.to.is_none() { in_effect(&generations.switches) } else { generations.switches.clone() };
         let is_displaced = !target::previous_undoes_last(&generations, &switches);
         match target::before_last_switch(&switches).zip(switches.last()) {
             Some((to_us, last))
@@ -195,11 +195,10 @@ impl RollbackCommand {
             }
             None => {
                 let current = client.fence_generation(&self.group, generations.current.id).await?;
-                let planned = plan(client, generations, &current, &hidden).await?;
-                self.check_later_writes(client, generations, &current).await?;
-                planned
+                plan(client, generations, &current, &hidden).await?
             }
         };
+        let client = &client.accepting(self.accepted(client, id).await?);
         if !self.options.json {
             print_text(&text)?;
         }
@@ -220,21 +219,16 @@ impl RollbackCommand {
         Ok(0)
     }
 
-    /// Without a target, the user may not know of writes since the switch. Sources repeat theirs, and cannot be told from
-    /// other writers.
-    async fn check_later_writes(
-        &self,
-        client: &Client,
-        generations: &Generations,
-        current: &FencedGeneration,
-    ) -> anyhow::Result<()> {
-        let later = target::later_writes(generations, current.written_us).filter(|_| self.to.is_none());
-        let Err(refusal) = self.accept.accepted().check(&later) else { return Ok(()) };
-        let sources = client.sources(None, REQUEST_LIMIT).await?.sources;
-        match sources.iter().any(|source| source.group == generations.current.id) {
-            true => Ok(()),
-            false if self.yes || self.dry_run => Err(refusal.into()),
-            false => accept::ask(refusal).map(drop),
+    /// Checks the consequences of returning to a generation. Without a target, the user may not know of later writes.
+    async fn accepted(&self, client: &Client, id: FeatureGroupId) -> anyhow::Result<Accepted> {
+        let accepted = self.accept.accepted();
+        if self.to.is_some() || self.discard.is_some() {
+            return Ok(accepted.and(ConsequenceKind::UndoWrites));
+        }
+        match accepted.check(&client.assess_generation(GenerationCommand::Rollback(id)).await?) {
+            Ok(()) => Ok(accepted),
+            Err(refusal) if self.yes || self.dry_run => Err(refusal.into()),
+            Err(refusal) => accept::ask(refusal),
         }
     }
 

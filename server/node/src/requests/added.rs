@@ -11,6 +11,7 @@ use stoa_protocol::hazard::Acceptance;
 use stoa_protocol::message::decode_request;
 use stoa_protocol::operations::{CLIENT_VERSION, Permission, REQUEST_ID};
 use stoa_protocol::recent_writes::RecentWritesRequest;
+use stoa_protocol::review::ReviewRequest;
 use stoa_protocol::row_count::{CountRequest, WITH_VALUES};
 use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorBody, ErrorCode, Wire};
@@ -71,11 +72,13 @@ impl Services {
         let response = match kind {
             AddedKind::ChangeExtended => self.catalog.change(request!(ChangeExtended), acceptance, attempt).await,
             AddedKind::PlanExtended => self.catalog.plan(request!(PlanExtended), timeout).await,
-            AddedKind::ReviewChange => Ok(self
-                .catalog
-                .review(request!(ReviewChange), client_version!(ReviewChange), timeout)
-                .await?
-                .to_bytes()),
+            AddedKind::ReviewChange => Ok(match request!(ReviewChange) {
+                (who, ReviewRequest::Generation(command)) => {
+                    Box::pin(generations.review(who, command, timeout)).await?
+                }
+                request => self.catalog.review(request, client_version!(ReviewChange), timeout).await?,
+            }
+            .to_bytes()),
             AddedKind::BackupExtended => {
                 backups.backup_command(request!(BackupExtended), client_version!(BackupExtended), attempt).await
             }
@@ -89,7 +92,7 @@ impl Services {
             AddedKind::ChangeGeneration => {
                 let checked_against =
                     decode_request::<Tagged<GenerationCommand>>(body)?.1.fields.value(CHECKED_AGAINST)?;
-                generations.change_generation(request!(ChangeGeneration), checked_against, attempt).await
+                generations.change_generation(request!(ChangeGeneration), checked_against, acceptance, attempt).await
             }
             AddedKind::ListKeptDrops => Box::pin(generations.list_kept_drops(request!(ListKeptDrops), timeout)).await,
             AddedKind::ChangeKeptDrop => {

@@ -1,6 +1,6 @@
-"""`stoa rebuild`.
+"""`stoa rebuild`, and the rebuilds of `stoa apply` and `Client.apply`.
 
-It starts in server/cli/src/recovery/rebuild.rs, and docs/internals/generations.md describes its steps.
+The command starts in server/cli/src/recovery/rebuild.rs, and docs/internals/generations.md describes its steps.
 """
 
 import json
@@ -19,7 +19,7 @@ from ..._client import Client
 from ..._group import Group
 from ..._progress import Meter
 from ..._terminal import join_lines, print_text
-from ...errors import Conflict, Forbidden, InvalidInput, Unavailable
+from ...errors import Conflict, Forbidden, InvalidInput, StoaError, Unaccepted, Unavailable
 from .._engines.duckdb import DuckDB, background_memory
 from .._queries.overlap import check_backfills
 from .._tables.locate import statuses_of
@@ -28,7 +28,7 @@ from .._tables.segments import Segments, Span, span_of_block
 from .._tables.state import HistoryGap, Rebuilt, State, format_time
 from .._tables.table import Table
 from .rebuild_events import Events
-from .rebuild_kafka import KafkaReader, KafkaSummary
+from .rebuild_kafka import KafkaReader, KafkaSummary, default_reader
 from .rebuild_offline import rebuild_offline
 from .rollback import SKEW_US_MAX, flushed_table
 
@@ -36,33 +36,55 @@ from .rollback import SKEW_US_MAX, flushed_table
 _ROUNDS_MAX, _SHORT_ROUND_S = 8, 2.0
 # The last round is repeated with a longer pause if it leaves less than half of the pause for the switch.
 _PAUSES_S = (20, 80, 320)
+# The options of `stoa rebuild`, which other callers omit.
+DEFAULTS = dict.fromkeys(("dry_run", "json", "kafka_only", "keep_archived", "allow_incomplete"), False)
 
 
 def run_command(client: Client, job: Mapping[str, Any]) -> int:
-    group = client.group(job["group"])
-    if (unserved := _native.unserved(group._reopen())) and unserved[0] == "offline":
-        report = rebuild_offline(group, job)
-        done = f"Changed the definition of {group.name}. Training sets compute its aggregates from history."
-        lines = [*(f"warning: {one}" for one in report["warnings"]), "Nothing was changed." if job["dry_run"] else done]
-        print_text(json.dumps(report) if job["json"] else join_lines(lines))
-        return 0
+    job, group = {**DEFAULTS, **job}, client.group(job["group"])
+    report, name = _rebuild(group, job), group.name
+    lines = [f"warning: {warning}" for warning in report["warnings"]]
+    if _is_offline(group):
+        done = f"Changed the definition of {name}. Training sets compute its aggregates from history."
+    else:
+        records, others = report["kafka_records"], report["history_events"]
+        lines.insert(0, f"Read {records:,} Kafka records and {others:,} other events from history.")
+        done = (
+            f"Rebuilt {name} from {report['events'] or 0:,} distinct events. To undo this, run `stoa rollback {name}`."
+        )
+    lines.append("Nothing was changed." if job["dry_run"] else done)
+    print_text(json.dumps(report) if job["json"] else join_lines(lines))
+    return 0
+
+
+def rebuild_before_apply(group: Group, job: Mapping[str, Any]) -> list[str]:
+    """Runs a job from connectors/definitions/src/rebuilds.rs in this process, and returns its warnings."""
+    try:
+        return list(
+            _rebuild(group, {**DEFAULTS, **job, **default_reader(group._link.settings, group.name)})["warnings"]
+        )
+    except Unaccepted:
+        raise
+    except StoaError as error:
+        advice = f"For other options, run `stoa rebuild {group.name} -f FILE` first"
+        error.args = (f"{error}. The definitions were not applied. {advice}",)
+        raise
+    finally:
+        group._link.note_write(group.name)
+
+
+def _rebuild(group: Group, job: Mapping[str, Any]) -> dict[str, Any]:
+    if _is_offline(group):
+        return rebuild_offline(group, job)
     with ExitStack() as stack:
         rebuild = Rebuild(group, job, stack)
         report = rebuild.check()
-        report["events"] = None if job["dry_run"] else rebuild.run()
-    name = report["group"]
-    lines = [
-        f"Read {report['kafka_records']:,} Kafka records and {report['history_events']:,} other events from history."
-    ]
-    lines += [f"warning: {warning}" for warning in rebuild.warnings]
-    if job["dry_run"]:
-        lines.append("Nothing was changed.")
-    else:
-        lines.append(
-            f"Rebuilt {name} from {report['events']:,} distinct events. To undo this, run `stoa rollback {name}`."
-        )
-    print_text(json.dumps(report | {"warnings": rebuild.warnings}) if job["json"] else join_lines(lines))
-    return 0
+        return report | {"events": None if job["dry_run"] else rebuild.run(), "warnings": rebuild.warnings}
+
+
+def _is_offline(group: Group) -> bool:
+    unserved = _native.unserved(group._reopen())
+    return unserved is not None and unserved[0] == "offline"
 
 
 class Rebuild:
@@ -72,13 +94,15 @@ class Rebuild:
         self._group, self._job, self._native = group, job, group._reopen()
         self.warnings: list[str] = []
         self._meter = stack.enter_context(closing(Meter(not job["json"])))
-        self._steps = stack.enter_context(closing(_native.Rebuild(self._native, bytes.fromhex(job["change"]))))
+        steps = _native.Rebuild(self._native, bytes.fromhex(job["change"]), job["accept"])
+        self._steps = stack.enter_context(closing(steps))
         preview, encoded = self._steps.preview()
         self._current, self._target = GroupSpec(self._native.definition()), GroupSpec(preview.definition())
         if not self._target.aggregates:
             raise InvalidInput(f"{group.name} cannot lose its last aggregate; define a new version")
         self._oldest_us = max(self._native.now_us() - self._target.span_us, 0)
         self._incomplete_us: int | None = None
+        self._kept_us: int | None = None
         self._table = table = self._open_history()
         engine = stack.enter_context(closing(DuckDB(background_memory())))
         self._events = events = Events(engine, self._current, self._target)
@@ -123,6 +147,8 @@ class Rebuild:
         self._staged = self._steps.stage()
         if any(self._staged.definition()[part] != target[part] for part in ("features", "ttl_us")):
             raise Conflict(f"{self._group.name} changed during the rebuild; run it again")
+        if self._kept_us is not None:
+            self._steps.keep_archived(self._kept_us)
         if self._table:
             copied_us = self._native.now_us() + SKEW_US_MAX
             time.sleep(2 * SKEW_US_MAX / 1e6)
@@ -179,6 +205,9 @@ class Rebuild:
         if self._reader and not (job["keep_archived"] or decodes_alike):
             missing += [f"{one}; if they were decoded correctly, pass --keep-archived" for one in deleted]
             self._incomplete_us = stale_us if stale else None
+        elif stale:
+            # Nobody has accepted these events as incomplete, so they must not pass for corrected.
+            self._kept_us = stale_us
         may_suffice = bool(self._reader) and not deleted and not self._other_streams()
         if not (job["kafka_only"] and may_suffice):
             hint = "; if all events came from the current sources, pass --kafka-only" * may_suffice

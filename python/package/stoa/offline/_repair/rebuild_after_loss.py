@@ -14,12 +14,17 @@ from .._tables.segments import Segments
 from .._tables.state import HistoryGap, State
 from .._tables.table import Table
 from .._tables.takeover import RepairRefused, Takeover
-from .rebuild import Rebuild
+from .rebuild import DEFAULTS, Rebuild
 from .rebuild_events import Events
 
-_JOB: dict[str, Any] = {"change": "", "json": True} | dict.fromkeys(
-    ("dry_run", "changes_sources", "kafka_only", "keep_archived", "allow_incomplete"), False
-)
+# It decodes nothing again, so the pending correction of a source changes no model's inputs here.
+_JOB: dict[str, Any] = {
+    **DEFAULTS,
+    "change": "",
+    "changes_sources": False,
+    "json": True,
+    "accept": ["change-model-inputs"],
+}
 
 
 class SourceStopped(StoaError):
@@ -30,7 +35,7 @@ def rebuild_after_loss(group: Group, table: Table, takeover: Takeover) -> str:
     """Rebuilds if that can bring events back. `table` has every write so far. Returns what to tell the operator."""
     name = group.name
     with ExitStack() as stack:
-        _checkpoints(_native.Rebuild(group._reopen(), b""), name)
+        _checkpoints(_native.Rebuild(group._reopen(), b"", []), name)
         if not _may_have_lost_events(table):
             return "its aggregates were not rebuilt, because history has no events that they lack"
         try:

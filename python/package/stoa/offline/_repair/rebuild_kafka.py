@@ -6,13 +6,15 @@ import subprocess
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 import pyarrow as pa
 
 from ... import _native
 from ..._arrow import record_batch
+from ..._program import PROGRAM
+from ..._settings import Settings
 from ...errors import InvalidInput, StoaError
 
 
@@ -27,6 +29,20 @@ class KafkaSummary:
     missing: list[str] = field(default_factory=list)
     other_stream_us: int | None = None
     checkpoints: list[str] = field(default_factory=list)
+
+
+def default_reader(settings: Settings, group: str) -> dict[str, Any]:
+    """The part of a job that server/cli/src/kafka/ingest.rs takes from the environment for `stoa apply`."""
+    variables = {
+        "brokers": "STOA_KAFKA_BROKERS",
+        "schema_registry": "STOA_SCHEMA_REGISTRY",
+        "config_file": "STOA_KAFKA_CONFIG",
+    }
+    kafka = {name: os.environ.get(variable) or None for name, variable in variables.items()}
+    reader = {"command": {"kind": "rebuild", "group": group}, "kafka": {**kafka, "properties": []}}
+    beside = PROGRAM.with_name("stoa-ingest")
+    program = os.environ.get("STOA_INGEST_PROGRAM") or (str(beside) if beside.is_file() else beside.name)
+    return {"reader": reader | {"cluster": asdict(settings)}, "program": program}
 
 
 class KafkaReader:

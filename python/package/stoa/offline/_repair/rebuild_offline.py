@@ -23,7 +23,7 @@ from .rollback import flushed_table
 def rebuild_offline(group: Group, job: Mapping[str, Any]) -> dict[str, Any]:
     """Returns the report. The archiver has followed the change by then, so that writes and training can continue."""
     native = group._reopen()
-    steps = _native.Rebuild(native, bytes.fromhex(job["change"]))
+    steps = _native.Rebuild(native, bytes.fromhex(job["change"]), job["accept"])
     current, target = GroupSpec(native.definition()), GroupSpec(steps.preview()[0].definition())
     if not target.aggregates:
         raise InvalidInput(f"{group.name} cannot lose its last aggregate; define a new version")

@@ -2,8 +2,7 @@
 
 use anyhow::{Context, bail, ensure};
 use stoa_load::details;
-use stoa_protocol::consequence::{Consequence, ConsequenceKind};
-use stoa_protocol::generation::{Cause, Generations, Switch};
+use stoa_protocol::generation::{Cause, Generations, Switch, in_effect};
 use stoa_protocol::loads::{Load, LoadMode, LoadOutcome};
 use stoa_protocol::text::timestamp;
 
@@ -14,8 +13,6 @@ const EXPECTED: &str =
     "expected `previous`, a time such as 2027-03-01T02:00:00Z or \"2027-03-01 02:00\", or \"2h ago\"";
 /// Loads of the same input within this time are attempts at one load. It is shorter than the interval of a nightly job.
 const RETRY_WITHIN_US: i64 = 12 * 3_600_000_000;
-/// Writes this long after a switch count as a separate change, as in `python/package/stoa/offline/_repair/rollback.py`.
-const LATER_US: i64 = 3_600_000_000;
 
 /// The value of `--to`, in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,34 +79,6 @@ pub fn last_load<'a>(generations: &Generations, loads: &'a [Load]) -> anyhow::Re
     Ok(Some(*first))
 }
 
-/// The consequence of returning to the previous generation, if the current one was written long after the last switch.
-pub fn later_writes(generations: &Generations, written_us: Option<i64>) -> Option<Consequence> {
-    let last = &in_effect(&generations.switches).pop()?;
-    let written_us = written_us.filter(|us| *us > last.at_us + LATER_US)?;
-    Some(Consequence {
-        kind: ConsequenceKind::UndoWrites,
-        subject: format!("group {}", generations.name),
-        count: None,
-        message: format!("also undoes the writes until {}, long after the {}", time(written_us), noun(last)),
-    })
-}
-
-/// The switches without each rollback that was undone, and without the switch that undid it.
-pub fn in_effect(switches: &[Switch]) -> Vec<Switch> {
-    let mut kept = Vec::<Switch>::new();
-    for switch in switches {
-        let undoes = |last: &Switch| match switch.fill.cause {
-            Cause::Rollback => switch.to == last.from,
-            Cause::History => switch.fill.data_as_of_us == last.at_us - 1,
-            _ => false,
-        };
-        if kept.pop_if(|last| is_rollback(last) && undoes(last)).is_none() {
-            kept.push(*switch);
-        }
-    }
-    kept
-}
-
 /// False if a later rollback from history has displaced the generation that the last of `switches` retired.
 pub fn previous_undoes_last(generations: &Generations, switches: &[Switch]) -> bool {
     let mut later = generations.switches.iter().rev().take_while(|switch| Some(*switch) != switches.last());
@@ -138,7 +107,7 @@ pub fn noun(switch: &Switch) -> &'static str {
 fn check_not_repeated(generations: &Generations, in_effect: &[Switch]) -> anyhow::Result<()> {
     let Generations { name, switches, .. } = generations;
     let filled = switches.iter().rfind(|switch| switch.fill.cause != Cause::Rollback);
-    if let Some(last) = in_effect.last().filter(|last| is_rollback(last))
+    if let Some(last) = in_effect.last().filter(|last| last.is_rollback())
         && filled.is_some_and(|switch| switch.fill.cause.is_load())
     {
         let to =
@@ -158,10 +127,6 @@ fn records_rollback(load: &Load) -> bool {
         || (load.mode == LoadMode::Replace
             && load.outcome != LoadOutcome::Finished
             && load.input.starts_with("history at "))
-}
-
-fn is_rollback(switch: &Switch) -> bool {
-    matches!(switch.fill.cause, Cause::Rollback | Cause::History)
 }
 
 /// Only a finished load has complete counts. One that invalid rows have stopped wrote nothing.

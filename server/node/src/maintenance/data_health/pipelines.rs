@@ -171,7 +171,11 @@ fn correction_problem(state: &ClusterMetadata, group: &FeatureGroup, age_us: i64
         let cause = "A source was corrected, and its aggregates still have the earlier records as they were read then.";
         let remedy = match state.catalog.is_offline(group) {
             true => "Define a new version, with a source that reads the records again.".into(),
-            false => format!("Run `stoa rebuild {}`.", group.full_name()),
+            false => format!(
+                "Run `stoa rebuild {}`. If Kafka no longer has those records, replace the rows, or accept the records \
+                 as they are with --allow-incomplete.",
+                group.full_name()
+            ),
         };
         let mut problem = Problem::new(kind::FAILING, "correction", Some(subject_of(group)), cause.into());
         problem.is_warning = true;
@@ -180,7 +184,7 @@ fn correction_problem(state: &ClusterMetadata, group: &FeatureGroup, age_us: i64
 }
 
 fn is_in_a_window(group: &FeatureGroup, age_us: i64) -> bool {
-    group.aggregates().any(|(_, of)| of.is_lifetime() || age_us < of.window_us + of.hop_us)
+    group.aggregates().any(|(_, of)| of.covers(age_us))
 }
 
 fn source_problem(source: &SourceStatus, mismatches: usize) -> Option<Problem> {

@@ -79,7 +79,7 @@ pub(crate) async fn run(manager: Arc<GenerationManager>) {
             Some((Kept::Generation(id), reason)) => {
                 let group = state.catalog.generations(id).map(|of| of.name.to_string());
                 let command = (Principal::Node, GenerationCommand::Discard(id));
-                if manager.change_generation(command, None, attempt).await.is_ok() {
+                if manager.change_generation(command, None, Default::default(), attempt).await.is_ok() {
                     tracing::warn!(group, generation = id.0, ?reason, "discarded a hidden generation");
                 }
             }

@@ -14,6 +14,7 @@ mod kept_drops;
 mod loads;
 mod restore_steps;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,8 +23,11 @@ use stoa_catalog::Principal;
 use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::cost::Cost;
 use stoa_protocol::generation::{GenerationCommand, GenerationList, Generations};
+use stoa_protocol::hazard::{Acceptance, HAZARDS, Hazard, Hazards};
 use stoa_protocol::message::GroupRequest;
 use stoa_protocol::rebuild::{RebuildCommand, Redefinition};
+use stoa_protocol::review::Review;
+use stoa_protocol::tagged::Tagged;
 use stoa_protocol::versions::ISOLATION_VERSION;
 use stoa_protocol::{ErrorBody, FeatureGroupId, Wire};
 use stoa_raft::metadata::MetadataCommand;
@@ -31,6 +35,7 @@ use stoa_raft::metadata::MetadataCommand;
 use crate::access::audit::describe_changes;
 use crate::access::known_group;
 use crate::context::NodeContext;
+use crate::metadata::catalog::acceptance::check_hazards;
 use crate::metadata::catalog::definitions::check_json_defaults;
 use crate::metadata::{Attempt, Metadata};
 use crate::replicas::ClusterTime;
@@ -104,6 +109,7 @@ impl GenerationManager {
         &self,
         (who, command): (Principal, GenerationCommand),
         checked_against: Option<u64>,
+        acceptance: Acceptance,
         attempt: Attempt,
     ) -> Result<Vec<u8>, ErrorBody> {
         self.ctx.wait_version(self.metadata.newest_version(attempt.timeout).await?.version, attempt.timeout).await?;
@@ -137,6 +143,7 @@ impl GenerationManager {
                     let what = if is_staged { "stage generation" } else { "redefine aggregates" };
                     (what, json!({"group": group, "cause": "rebuild", "changes": changes}))
                 }
+                RebuildCommand::KeepArchived(_) => ("keep archived events", json!({"group": name(&step.0)})),
                 RebuildCommand::Pause(_) => ("pause for rebuild", json!({"group": name(&step.0)})),
                 _ => ("switch generation", json!({"groups": [name(&step.0)]})),
             },
@@ -147,11 +154,48 @@ impl GenerationManager {
             GenerationCommand::Discard(id) => ("discard generation", json!({"group": name(id), "id": id.0})),
             _ => unreachable!("the protocol crate is from the same release"),
         };
+        check_hazards(Box::pin(self.hazards(&who, &command, attempt.timeout / 2)).await?, &acceptance)?;
         let change = async {
             let command = MetadataCommand::Generation((command, self.clock.cluster_time_us()));
             self.metadata.change_catalog(command, attempt).await
         };
         self.metadata.access.audited(&who, what, details, change).await
+    }
+
+    /// Returns the hazards of a command, without applying it.
+    pub(crate) async fn review(
+        &self,
+        who: Principal,
+        command: GenerationCommand,
+        timeout: Duration,
+    ) -> Result<Tagged<Review>, ErrorBody> {
+        self.metadata.catch_up_as_leader().await?;
+        loads::may_change(&self.ctx.state(), &who, &command)?;
+        let hazards = Hazards { all: Vec::from_iter(self.hazards(&who, &command, timeout).await?) };
+        let mut response = Tagged::from(Review::default());
+        response.fields.set(HAZARDS, Some(&hazards));
+        Ok(response)
+    }
+
+    /// The definitions in a rebuild can be large, so their project pays for comparing them.
+    async fn hazards(
+        &self,
+        who: &Principal,
+        command: &GenerationCommand,
+        timeout: Duration,
+    ) -> Result<BTreeSet<Hazard>, ErrorBody> {
+        let (state, now_us) = (self.ctx.state(), self.clock.cluster_time_us());
+        match command {
+            GenerationCommand::Rebuild(step)
+                if matches!(step.1, RebuildCommand::Stage(_) | RebuildCommand::Redefine(_)) =>
+            {
+                let project = &known_group(&state, step.0)?.project;
+                let tenant = self.metadata.access.gate.tenant(&state.catalog, who, project);
+                let (state, command) = (state.clone(), command.clone());
+                tenant.compute_as(Cost::Catalog, timeout, move |_| state.generation_hazards(&command, now_us)).await
+            }
+            _ => Ok(state.generation_hazards(command, now_us)),
+        }
     }
 
     /// The log does not record who stages a rebuild, so the limit that operators are exempt from is checked here.

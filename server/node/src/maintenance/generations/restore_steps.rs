@@ -78,7 +78,8 @@ pub(super) async fn resume_sources(manager: Arc<GenerationManager>) {
                 }
                 let command = GenerationCommand::Restore(RestoreStep::ResumeSources(group.clone()).into());
                 let attempt = Attempt { timeout: PEER_TIMEOUT, id: None };
-                let outcome = manager.change_generation((Principal::Node, command), None, attempt).await;
+                let outcome =
+                    manager.change_generation((Principal::Node, command), None, Default::default(), attempt).await;
                 tracing::warn!(%group, resumed = outcome.is_ok(), "an interrupted restore has left sources paused");
                 unheld_since.remove(&group);
             }

@@ -1,4 +1,4 @@
-//! Refuses a change of definitions whose [hazards](stoa_protocol::hazard) the client has not dealt with.
+//! Refuses a change of definitions or generations whose [hazards](stoa_protocol::hazard) the client has not dealt with.
 
 use std::collections::BTreeSet;
 
@@ -22,25 +22,30 @@ impl CatalogRequests {
         acceptance: Acceptance,
     ) -> Result<(), ErrorBody> {
         self.metadata.catch_up_as_leader().await?;
-        let mut open = hazards_of(&self.ctx.state().catalog, command);
-        acceptance.harmless.iter().for_each(|hazard| _ = open.remove(hazard));
-        open.retain(|hazard| !acceptance.kinds.contains(hazard.kind()));
-        let Some(first) = open.first() else { return Ok(()) };
-        let message = format!(
-            "nothing was changed: the change to {} can have consequences that were not accepted ({}). A client that \
-             cannot check or accept them must be upgraded",
-            first.subject(),
-            Accepted::from_iter(open.iter().map(Hazard::kind)),
-        );
-        Err(ErrorBody::new(ErrorCode::Unaccepted, message))
+        check_hazards(hazards_of(&self.ctx.state().catalog, command), &acceptance)
     }
 }
 
-/// Decodes the acceptance of a request that changes definitions. Other requests can use its tag differently.
+/// Fails unless each hazard was found harmless, or its kind is accepted.
+pub(crate) fn check_hazards(mut open: BTreeSet<Hazard>, acceptance: &Acceptance) -> Result<(), ErrorBody> {
+    acceptance.harmless.iter().for_each(|hazard| _ = open.remove(hazard));
+    open.retain(|hazard| !acceptance.kinds.contains(hazard.kind()));
+    let Some(first) = open.first() else { return Ok(()) };
+    let message = format!(
+        "nothing was changed: the change to {} can have consequences that were not accepted ({}). A client that \
+         cannot check or accept them must be upgraded",
+        first.subject(),
+        Accepted::from_iter(open.iter().map(Hazard::kind)),
+    );
+    Err(ErrorBody::new(ErrorCode::Unaccepted, message))
+}
+
+/// Decodes the acceptance of a request that can have hazards. Other requests can use its tag differently.
 pub(crate) fn read_acceptance(kind: AnyKind, fields: &TaggedFields, out: &mut Acceptance) -> Result<(), DecodeError> {
     if matches!(
         kind,
-        AnyKind::Base(Kind::Apply | Kind::Change | Kind::Drop) | AnyKind::Added(AddedKind::ChangeExtended)
+        AnyKind::Base(Kind::Apply | Kind::Change | Kind::Drop)
+            | AnyKind::Added(AddedKind::ChangeExtended | AddedKind::ChangeGeneration)
     ) {
         *out = fields.value(ACCEPTANCE)?.unwrap_or_default();
     }
