@@ -56,7 +56,10 @@ def reported_gaps(table: Table) -> list[HistoryGap]:
     outages = [one for one in _saved(table.storage) if one.served_us == one.unserved_us] if state.gaps else []
 
     def was_offline(gap: HistoryGap) -> bool:
-        overlaps = (one.unserved_us <= gap.until_us and gap.until_us <= one.end_us(state) for one in outages)
+        # The gap of a loss lasts until its baseline, which is empty if the rows are only in the table.
+        losses = (one.at_us for one in state.switches if one.cause == gap.cause and one.as_of_us == END_US)
+        until_us = min([gap.until_us, *(at_us for at_us in losses if at_us >= (gap.since_us or 0))])
+        overlaps = (one.unserved_us <= until_us <= one.end_us(state) for one in outages)
         return gap.cause not in ("inherited", "rebuild") and any(overlaps)
 
     return [OfflineGap(**vars(gap)) if was_offline(gap) else gap for gap in state.gaps]
