@@ -45,6 +45,7 @@ pub struct LoadJob {
     job: ProcessLocal<Option<(Job<RealTransport>, oneshot::Sender<()>)>>,
     group: Py<Group>,
     options: Options,
+    content: u128,
     memory: Option<MemoryEstimate>,
 }
 
@@ -69,7 +70,7 @@ impl LoadJob {
             engine.spawn(async { _ = ended.await });
             job = Some((engine.wait(py, Job::begin(opened, &request, content, &of_job))?.map_err(of_load)?, running));
         }
-        Ok(Self { job: job.into(), group, options, memory: None })
+        Ok(Self { job: job.into(), group, options, content, memory: None })
     }
 
     /// The encoded ticket, the load time, and whether an earlier run has written rows.
@@ -78,7 +79,7 @@ impl LoadJob {
         let ticket = match &mut *self.job {
             Some((job, _)) => engine.wait(py, job.ticket())?.map_err(of_load)?,
             None => engine
-                .wait(py, Ticket::for_checks(group, self.options.request()?.at_us))?
+                .wait(py, Ticket::for_checks(group, &self.options.request()?, self.content, &self.options.job()))?
                 .map_err(|error| of_load(error.into()))?,
         };
         Ok((ticket.to_bytes(), ticket.load_time_us, ticket.is_resumed))

@@ -145,6 +145,7 @@ def test_events_count_once_under_retried_tasks_and_repeated_jobs(define, frame, 
         report = group.write(rows, rows_per_batch=20)
     assert (report.rows_written, report.loaded_before) == (2000, False)
     assert stored(group, "events") == dict.fromkeys(range(50), 40)
+    group.write(rows, rows_per_batch=20, dry_run=True)
 
     with pytest.raises(stoa.Unaccepted, match="would count twice"):
         group.write(rows, rows_per_batch=20, name="more")

@@ -34,7 +34,8 @@ export async function sendChange(path, init) {
  * @returns {Promise<Child | void>} */
 export async function sendOnceAccepted(path, init, done, accepted = []) {
   try {
-    await sendChange(accepted.length ? `${path}?accept=${accepted.join(",")}` : path, init);
+    const separator = path.includes("?") ? "&" : "?";
+    await sendChange(accepted.length ? `${path}${separator}accept=${accepted.join(",")}` : path, init);
   } catch (error) {
     if (!(error instanceof Problem && error.consequences.length)) throw error;
     const kinds = [...accepted, ...error.consequences.map(({ kind }) => kind)];

@@ -89,14 +89,16 @@ def test_http_and_python_list_drops_and_http_undoes_them(cluster: Cluster) -> No
     drop(cluster, SCORES)
     cluster.apply(table(SCORES)[0])
     cluster.write(SCORES, {1: -1})
-    listed = [(one["kind"], one["name"]) for one in json.loads(cluster.http("/v1/projects/shop/drops").body)["drops"]]
+    drops = json.loads(cluster.http("/v1/projects/shop/drops").body)["drops"]
+    listed = [(one["kind"], one["name"]) for one in drops]
     assert listed == [("group", f"{SCORES}@1"), ("view", f"{SCORES}@1")]
     assert [(one.kind, one.name) for one in cluster.client().kept_drops("shop")] == listed
 
     undo_group, undo_view = (f"/v1/{kind}/{SCORES}@1/undo-drop" for kind in ("groups", "views"))
     assert cluster.http(undo_view, {}, cluster.key("nightly", "shop", "writer")).status == 403
     assert json.loads(cluster.http(undo_group, {}).body)["code"] == "Unaccepted"
-    assert [cluster.http(path, {}).status for path in (f"{undo_group}?accept=delete-rows", undo_view)] == [204, 204]
+    undo_group += f"?accept=delete-rows&dropped={drops[0]['dropped']}"
+    assert [cluster.http(path, {}).status for path in (undo_group, undo_group, undo_view)] == [204, 404, 204]
     assert cluster.read(SCORES, ROWS) == list(ROWS.values())
     assert cluster.http(undo_view, {}).status == 404
 
@@ -119,6 +121,13 @@ def test_readers_survive_restarts_and_replacements(cluster: Cluster) -> None:
     for command in (("drop", "view", f"{ORDERS}@1"), ("drop", "group", f"{SCORES}@1")):
         assert re.search(r"breaks its recent readers: \S+ \(\d+ s ago\)", cluster.run(*command).output)
         assert cluster.accepting(*command).code == 0
+
+    cluster.kill()
+    next(cluster.dir.glob("node-*/**/readers")).write_bytes(b"damaged")
+    for _ in range(2):
+        cluster.up()
+        assert "knows only those of the last" in cluster.run("drop", "group", "shop/unread@1").output
+        cluster.kill()
 
 
 @pytest.mark.full

@@ -20,7 +20,7 @@ use crate::admin::usage::Usage;
 use crate::cluster::client::Client;
 
 /// A read counts as recent for this long, which covers a weekly job.
-const RECENT: Duration = Duration::from_secs(8 * 86_400);
+pub(super) const RECENT: Duration = Duration::from_secs(8 * 86_400);
 /// The most readers, training sets or failures in one message. The rest are counted.
 const NAMED_MAX: usize = 10;
 
@@ -198,7 +198,7 @@ fn list(items: &[String]) -> String {
 }
 
 /// A duration in the largest unit of which it has at least two.
-fn rounded(duration: Duration) -> String {
+pub(super) fn rounded(duration: Duration) -> String {
     let (seconds, units) = (duration.as_secs(), [("days", 86_400), ("hours", 3_600), ("minutes", 60)]);
     let (name, unit) = units.into_iter().find(|(_, unit)| seconds >= 2 * unit).unwrap_or(("s", 1));
     format!("{} {name}", seconds / unit)

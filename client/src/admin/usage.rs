@@ -8,9 +8,11 @@ use stoa_env::Transport;
 use stoa_protocol::about::Subject;
 use stoa_protocol::federation_status::FederationStatus;
 use stoa_protocol::message::Kind;
-use stoa_protocol::statistics::{ReaderStatistics, StatisticsAnswer, StatisticsRequest};
+use stoa_protocol::statistics::{OBSERVED_US, ReaderStatistics, StatisticsAnswer, StatisticsRequest, WANTS_OBSERVED};
+use stoa_protocol::tagged::Tagged;
 use stoa_protocol::{ErrorCode, NodeId};
 
+use crate::admin::measurement::{RECENT, rounded};
 use crate::admin::statistics::NODE_LIMIT;
 use crate::cluster::client::Client;
 use crate::cluster::older_nodes::or_empty;
@@ -115,11 +117,15 @@ impl<T: Transport> Client<T> {
     }
 
     async fn readers_at(&self, node: NodeId, subject: &Subject, limit: Duration) -> Usage {
-        let request = StatisticsRequest { of: subject.clone(), partitions: Vec::new() };
+        let mut request = Tagged::from(StatisticsRequest { of: subject.clone(), partitions: Vec::new() });
+        request.fields.set(WANTS_OBSERVED, Some(&true));
         let found = async {
-            let answer: StatisticsAnswer =
+            let answer: Tagged<StatisticsAnswer> =
                 self.ask("statistics request", self.peer(node)?, Kind::Facts, &request, limit).await?;
-            Ok::<_, AdminError>(Usage { readers: answer.readers, ..Usage::default() })
+            let observed = answer.fields.value(OBSERVED_US)?.map(Duration::from_micros).filter(|time| *time < RECENT);
+            let failure = observed.map(|time| format!("node {node} knows only those of the last {}", rounded(time)));
+            let failures = Vec::from_iter(failure);
+            Ok::<_, AdminError>(Usage { readers: answer.message.readers, failures, ..Usage::default() })
         };
         match found.await {
             Ok(usage) => usage,

@@ -97,6 +97,10 @@ impl<T: Transport> Job<T> {
         }
         let loads = target.client().loads(&name).await.unwrap_or_default().loads;
         let first = self.first_run(&loads).await?;
+        // A load that is refused here must not look as if it had written, because its retry would skip the overlap check.
+        if earlier_inputs.is_empty() {
+            self.check_exclusion().await?;
+        }
         self.record.update(|load| details::set(load, SESSION_PREFIX, &session.prefix()));
         // Other runs conclude from a record without a session that its run has written nothing.
         if earlier_inputs.is_empty()

@@ -10,9 +10,9 @@ use stoa_client::AdminError;
 use stoa_env::Transport;
 use stoa_protocol::loads::{Load, LoadOutcome};
 
-use super::details::{self, WANTS_EXCLUSION};
-use super::job::{failed, unless_forbidden};
-use super::{Job, LoadFailure};
+use super::details::{self, SESSION_PREFIX, WANTS_EXCLUSION};
+use super::job::{failed, refused, unless_forbidden};
+use super::{Job, LoadFailure, Progress};
 
 const POLL: Duration = Duration::from_millis(200);
 
@@ -25,9 +25,21 @@ enum Rival {
 
 impl<T: Transport> Job<T> {
     /// Waits until no other load writes. Later ones wait for the end of this one.
-    pub(super) async fn exclude_other_loads(&self) -> Result<(), LoadFailure> {
-        let excluded = await_exclusion(|flag| self.exchange_flags(flag)).await;
-        unless_forbidden(excluded).map_err(failed(self.group.definition()))
+    pub(super) async fn exclude_other_loads(&mut self, progress: &dyn Progress) -> Result<(), LoadFailure> {
+        if self.is_exclusive && self.needs_rows() {
+            let excluded = await_exclusion(|flag| self.exchange_flags(flag, progress)).await;
+            unless_forbidden(excluded).map_err(failed(self.group.definition()))?;
+            self.earlier_writers = self.other_writers().await?.iter().map(|load| load.id).collect();
+        }
+        Ok(())
+    }
+
+    /// Fails if another load has overtaken this one, which was silent for too long.
+    pub(super) async fn check_exclusion(&self) -> Result<(), LoadFailure> {
+        let writers = if self.is_exclusive { self.other_writers().await? } else { Vec::new() };
+        let Some(other) = writers.iter().find(|load| !self.earlier_writers.contains(&load.id)) else { return Ok(()) };
+        let why = format!("this load was paused while {} was loaded, and wrote nothing; run it again", other.input);
+        Err(refused(self.group.definition(), why))
     }
 
     /// Whether an overlap check from this long before the start of the job may have missed the events of another load.
@@ -38,35 +50,47 @@ impl<T: Transport> Job<T> {
         if !self.is_exclusive {
             return Ok(false);
         }
-        let (started_us, others) = self.flagged_loads().await.map_err(failed(self.group.definition()))?;
+        let (started_us, others) = self.other_loads().await.map_err(failed(self.group.definition()))?;
         let checked_us = started_us.unwrap_or(i64::MIN).saturating_sub_unsigned(before_start.as_micros() as u64);
         Ok(others.iter().any(|load| load.updated_us > checked_us))
     }
 
     /// Publishes the flag, and then reads those of the others.
-    async fn exchange_flags(&self, flag: bool) -> Result<Option<Rival>, AdminError> {
+    async fn exchange_flags(&self, flag: bool, progress: &dyn Progress) -> Result<Option<Rival>, AdminError> {
         let mut is_changed = false;
         self.record.update(|load| {
-            is_changed = details::get(load, WANTS_EXCLUSION) != Some(flag);
+            is_changed = has_flag(load) != flag;
             details::set(load, WANTS_EXCLUSION, &flag);
         });
         if is_changed || !self.record.is_recorded() {
             self.record.save().await?;
         }
-        let (started_us, others) = self.flagged_loads().await?;
-        let running = others.iter().filter(|load| load.outcome == LoadOutcome::Running);
-        let oldest = running.map(|load| (load.started_us, load.id)).min();
-        let own = (started_us.unwrap_or(i64::MAX), self.record_id());
-        Ok(oldest.map(|oldest| if oldest < own { Rival::Older } else { Rival::Younger }))
+        let (started_us, others) = self.other_loads().await?;
+        let rivals = others.iter().filter(|load| load.outcome == LoadOutcome::Running && has_flag(load));
+        let Some(oldest) = rivals.min_by_key(|load| (load.started_us, load.id)) else { return Ok(None) };
+        progress.waiting_for_load(&oldest.input);
+        let is_older = (oldest.started_us, oldest.id) < (started_us.unwrap_or(i64::MAX), self.record_id());
+        Ok(Some(if is_older { Rival::Older } else { Rival::Younger }))
     }
 
-    /// The start of this load, unless newer records have evicted its own, and the other loads that have their flag.
-    async fn flagged_loads(&self) -> Result<(Option<i64>, Vec<Load>), AdminError> {
+    /// The other exclusive loads that have begun to write.
+    async fn other_writers(&self) -> Result<Vec<Load>, LoadFailure> {
+        let (_, mut others) = unless_forbidden(self.other_loads().await).map_err(failed(self.group.definition()))?;
+        others.retain(|load| has_flag(load) && details::get(load, SESSION_PREFIX).is_some());
+        Ok(others)
+    }
+
+    /// The start of this run, unless newer records have evicted its own, and the runs of other loads.
+    async fn other_loads(&self) -> Result<(Option<i64>, Vec<Load>), AdminError> {
         let mut loads = self.group.client().loads(&self.group.definition().full_name()).await?.loads;
         let started_us = loads.iter().find(|load| load.id == self.record_id()).map(|load| load.started_us);
-        loads.retain(|load| load.identity != self.identity && details::get(load, WANTS_EXCLUSION) == Some(true));
+        loads.retain(|load| load.identity != self.identity);
         Ok((started_us, loads))
     }
+}
+
+fn has_flag(load: &Load) -> bool {
+    details::get(load, WANTS_EXCLUSION) == Some(true)
 }
 
 async fn await_exclusion<Error, Exchange: Future<Output = Result<Option<Rival>, Error>>>(

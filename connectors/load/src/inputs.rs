@@ -116,6 +116,7 @@ async fn write_all<T: Transport>(
     (written, current, has_begun): (&mut Vec<(LoadReport, Duration)>, &mut Option<usize>, &mut bool),
 ) -> Result<(), LoadFailure> {
     let quiet: Arc<dyn Progress> = Arc::new(WithoutBadRows(progress.clone()));
+    Box::pin(job.exclude_other_loads(&*progress)).await?;
     // The remaining inputs of a resumed load would overlap the events of its first ones.
     let may_overlap = job.needs_rows() && options.checks_overlap(job.group.definition());
     let mut checks_overlap = may_overlap && !Box::pin(job.has_written_events()).await?;

@@ -88,6 +88,8 @@ pub struct Job<T: Transport> {
     pub(super) is_rollback: bool,
     /// Whether no other load may write between its overlap check and its end.
     pub(super) is_exclusive: bool,
+    /// The IDs of the other exclusive loads that had begun to write before its overlap check.
+    pub(super) earlier_writers: Vec<u64>,
     /// The earliest start of its sessions, or `i64::MAX` before it has one.
     pub(super) first_session_us: AtomicI64,
     /// For a load that applies once, the result of [`finished_run`].
@@ -95,8 +97,7 @@ pub struct Job<T: Transport> {
 }
 
 impl<T: Transport> Job<T> {
-    /// Records the load and, for a replacement, stages a generation. `content` is a digest of the input. A load into
-    /// aggregates without event IDs waits for other such loads.
+    /// Records the load and, for a replacement, stages a generation. `content` is a digest of the input.
     ///
     /// # Errors
     /// If a replacement cannot start, or the request has a time although the rows have their own.
@@ -156,6 +157,7 @@ impl<T: Transport> Job<T> {
             data_age: None,
             is_rollback: options.as_of_us.is_some(),
             is_exclusive,
+            earlier_writers: Vec::new(),
             first_session_us: i64::MAX.into(),
             finished: None,
         };
@@ -172,13 +174,6 @@ impl<T: Transport> Job<T> {
             job.record.update(|load| load.generation = job.target().definition().id);
         } else if job.once().is_some() {
             job.finished = finished_run(group, identity).await;
-        }
-        if is_exclusive
-            && job.needs_rows()
-            && let Err(failure) = Box::pin(job.exclude_other_loads()).await
-        {
-            job.record.update(|load| details::set(load, details::WROTE_NOTHING, &true));
-            return Err(job.fail(&LoadReport::default(), failure).await);
         }
         if !options.replace && job.needs_rows() {
             let wait = Box::pin(await_leader_clocks(group, job.record_id()));
@@ -385,7 +380,7 @@ pub async fn record_refusal<T: Transport>(group: &Group<T>, mode: LoadMode, inpu
     _ = stoa_env::timeout(RECORD_LIMIT, group.client().begin_load(load).await.end(LoadOutcome::Failed)).await;
 }
 
-fn identity_of(request: &LoadRequest, content: u128, options: &JobOptions) -> u64 {
+pub(super) fn identity_of(request: &LoadRequest, content: u128, options: &JobOptions) -> u64 {
     let mut bytes = ((content, request.name.clone()), (request.at_us, options.as_of_us)).to_bytes();
     (request.rows_per_batch as u64, request.on_bad == OnBad::Skip).put(&mut bytes);
     format_options(&request.map, &request.text).iter().for_each(|option| option.put(&mut bytes));

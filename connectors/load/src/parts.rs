@@ -10,17 +10,20 @@ use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::FeatureGroup;
 use stoa_protocol::checks::{CheckResults, Checker, Checks, WriteMark};
+use stoa_protocol::loads::Load;
 use stoa_protocol::map::PartitionSet;
 
 use super::data_age::DataAge;
+use super::details::{self, SESSION_PREFIX};
 use super::eviction::EvictionCheck;
+use super::job::identity_of;
 use super::reading::{Output, channel};
 use super::repeat::{Repeat, can_repeat_by_id, unsafe_repeat};
 use super::replacement::served_from_us;
 use super::run::{check_load_time, partitions_of, transfer};
 use super::{
-    BadRow, BatchSender, Batcher, Frame, InputStats, Job, LoadError, LoadFailure, LoadReport, LoadRequest, LoadSession,
-    Pacer, Progress, Silent, SourceFile,
+    BadRow, BatchSender, Batcher, Frame, InputStats, Job, JobOptions, LoadError, LoadFailure, LoadReport, LoadRequest,
+    LoadSession, Pacer, Progress, Silent, SourceFile,
 };
 
 /// All that a process needs to check or write a part. It has no credentials, and is valid only within one release.
@@ -43,11 +46,12 @@ pub struct Ticket {
 stoa_protocol::wire_struct!(Ticket { load_time_us, is_resumed, current, target, set, session, now_us, check, checks });
 
 impl<T: Transport> Job<T> {
-    /// Fixes the sessions and the load time of the parts.
+    /// Fixes the sessions and the load time of the parts. A load into aggregates without event IDs first waits for others.
     ///
     /// # Errors
     /// If a partition is unavailable, or the load could count events twice.
     pub async fn ticket(&mut self) -> Result<Ticket, LoadFailure> {
+        Box::pin(self.exclude_other_loads(&Silent)).await?;
         if !self.is_rollback && self.needs_rows() {
             self.data_age = Box::pin(DataAge::of_parts(self)).await;
         }
@@ -76,20 +80,27 @@ impl<T: Transport> Job<T> {
 }
 
 impl Ticket {
-    /// One for a dry run, whose parts are only checked.
+    /// One for a dry run, whose parts are only checked. The arguments are those of [`Job::begin`].
     ///
     /// # Errors
     /// If the feature group has no partitions, or there is a time although the rows have their own.
     pub async fn for_checks<T: Transport>(
         group: &stoa_client::Group<T>,
-        at_us: Option<i64>,
+        request: &LoadRequest,
+        content: u128,
+        options: &JobOptions,
     ) -> Result<Self, LoadError> {
+        let (at_us, identity) = (request.at_us, identity_of(request, content, options));
         check_load_time(group.definition(), at_us)?;
+        let is_earlier_run = |load: &Load| load.identity == identity && details::get(load, SESSION_PREFIX).is_some();
+        let is_resumed = options.checks_overlap(group.definition())
+            && (group.client().loads(&group.definition().full_name()).await)
+                .is_ok_and(|listed| listed.loads.iter().any(is_earlier_run));
         let (now_us, set, current) =
             (group.client().cluster_time_us().await, partitions_of(group)?, group.definition().clone());
         Ok(Self {
             load_time_us: at_us.unwrap_or(now_us),
-            is_resumed: false,
+            is_resumed,
             target: current.clone(),
             current,
             set,

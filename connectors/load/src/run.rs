@@ -160,6 +160,8 @@ pub trait Progress: Send + Sync + 'static {
     fn check_results(&self, _results: &CheckResults) {}
     /// Called repeatedly while the load waits for history to be archived.
     fn waiting_for_history(&self) {}
+    /// Called repeatedly with the input of another load, which must end before this one can be checked for overlaps.
+    fn waiting_for_load(&self, _input: &str) {}
     /// Receives the error that [`LoadFailure::Write`] has as text, if the batch was sent.
     fn write_failed(&self, _error: &WriteError) {}
     /// Return true after dropping a load, to stop the thread that checks its input.

@@ -2,6 +2,12 @@
 
 use crate::model::about::{About, Subject};
 use crate::wire::ids::{FeatureGroupId, PartitionId};
+use crate::wire::tagged::Tag;
+
+/// In a [`StatisticsRequest`], asks for [`OBSERVED_US`].
+pub const WANTS_OBSERVED: Tag<bool> = Tag::new(194);
+/// In a [`StatisticsAnswer`], the microseconds for which the node has been recording its readers, if it had others before.
+pub const OBSERVED_US: Tag<u64> = Tag::new(194);
 
 /// Asks a node for its statistics.
 #[derive(Debug, Clone, PartialEq, Eq)]

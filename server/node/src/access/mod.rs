@@ -32,7 +32,7 @@ pub(crate) struct Access {
     pub(crate) gate: Gate,
     audit: Audit,
     bulk_audit: BulkAudit,
-    reader_file: Arc<ReaderFile>,
+    pub(crate) reader_file: Arc<ReaderFile>,
 }
 
 impl Access {

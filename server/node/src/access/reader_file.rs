@@ -1,12 +1,14 @@
 //! Saves this node's [readers](super::gate::readers), so that a drop after a restart still finds a weekly job.
 //!
-//! The file has a magic number, a list of readers with the wall-clock time of their last read, and a CRC-32. Reads never
-//! wait for it, so a crash loses the readers that are newer than [`CHECK_EVERY`].
+//! The file has a magic number, a list of readers with the wall-clock time of their last read, the time before which
+//! readers are unknown, and a CRC-32. Reads never wait for it, so a crash loses the readers that are newer than
+//! [`CHECK_EVERY`].
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use stoa_protocol::Wire;
+use stoa_protocol::versions::EXACT_VERSION;
 
 use super::gate::readers::{Reader, Readers};
 use crate::context::{NodeContext, read_if_exists, verify_checksum, write_atomic};
@@ -26,29 +28,42 @@ const IDLE_US_MAX: i64 = 90 * 86_400_000_000;
 struct Saved {
     /// Each reader, and its last read in microseconds since 1970.
     all: Vec<(Reader, i64)>,
+    unknown_before_us: Option<i64>,
 }
-stoa_protocol::wire_struct!(Saved { all: list });
+stoa_protocol::wire_struct!(Saved { all: list, unknown_before_us });
 
 /// The file of a node's readers.
-pub(super) struct ReaderFile {
+pub(crate) struct ReaderFile {
     ctx: Arc<NodeContext>,
     readers: Arc<Readers>,
+    /// When the node started without its earlier readers, after an upgrade or with a damaged file.
+    unknown_before_us: OnceLock<i64>,
     /// Whether a change has yet to be written. It is locked during a write.
     is_outdated: tokio::sync::Mutex<bool>,
 }
 
 impl ReaderFile {
     pub(super) fn new(ctx: &Arc<NodeContext>, readers: &Arc<Readers>) -> Arc<Self> {
-        Arc::new(Self { ctx: ctx.clone(), readers: readers.clone(), is_outdated: false.into() })
+        Arc::new(Self {
+            ctx: ctx.clone(),
+            readers: readers.clone(),
+            unknown_before_us: OnceLock::new(),
+            is_outdated: false.into(),
+        })
     }
 
     /// Loads the readers, and starts to save them. A damaged file does not keep the node from serving.
     pub(super) async fn start(self: &Arc<Self>) {
+        let state = self.ctx.state();
+        let is_upgraded = state.cluster_version < EXACT_VERSION && state.catalog.groups().next().is_some();
         match read_if_exists(&self.ctx.env.disk, FILE, FILE_BYTES_MAX).await.map(|file| file.as_deref().map(decode)) {
+            Ok(None) if is_upgraded => self.start_over().await,
             Ok(None) => {}
             Ok(Some(Some(saved))) => self.restore(saved),
-            Ok(Some(None)) => tracing::warn!("the file of earlier readers is corrupt"),
-            Err(error) => tracing::warn!(%error, "cannot read the file of earlier readers"),
+            Ok(Some(None)) | Err(_) => {
+                tracing::warn!("the file of earlier readers is corrupt or unreadable");
+                self.start_over().await;
+            }
         }
         let file = self.clone();
         self.ctx.spawn_critical("save the readers", async move {
@@ -58,6 +73,11 @@ impl ReaderFile {
                 stoa_env::sleep(PAUSE_PER_READER * count as u32).await;
             }
         });
+    }
+
+    /// The microseconds for which readers are known, unless all of them are.
+    pub(crate) fn observed_us(&self) -> Option<u64> {
+        Some(self.ctx.wall_us().saturating_sub(*self.unknown_before_us.get()?).max(0) as u64)
     }
 
     /// Writes the file if it lacks a reader, or is over `tolerance` behind. Returns the number of readers in the write.
@@ -70,7 +90,7 @@ impl ReaderFile {
         }
         let (idle, now_us) = (self.readers.idle_by_reader(self.ctx.now()), self.ctx.wall_us());
         let all = idle.into_iter().map(|(reader, idle_us)| (reader, now_us.saturating_sub(idle_us)));
-        let saved = Saved { all: all.collect() };
+        let saved = Saved { all: all.collect(), unknown_before_us: self.unknown_before_us.get().copied() };
         match write_atomic(&self.ctx.env.disk, FILE, encode(&saved)).await {
             Ok(()) => *is_outdated = false,
             Err(_) if is_retry => {}
@@ -79,7 +99,14 @@ impl ReaderFile {
         saved.all.len()
     }
 
+    async fn start_over(&self) {
+        _ = self.unknown_before_us.set(self.ctx.wall_us());
+        *self.is_outdated.lock().await = true;
+        self.save(Duration::ZERO).await;
+    }
+
     fn restore(&self, saved: Saved) {
+        saved.unknown_before_us.into_iter().for_each(|time_us| _ = self.unknown_before_us.set(time_us));
         let (now, now_us) = (self.ctx.now(), self.ctx.wall_us());
         for (reader, read_us) in saved.all {
             let idle_us = now_us.saturating_sub(read_us).max(0);

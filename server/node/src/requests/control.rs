@@ -15,6 +15,7 @@ use stoa_protocol::machine::{MACHINE, WANTS_MACHINE};
 use stoa_protocol::message::{Empty, Kind, NewestSessionRequest};
 use stoa_protocol::operations::{CLIENT_VERSION, ControlKind, Operation, Permission, REQUEST_ID, of};
 use stoa_protocol::repartition::NewestSessionsRequest;
+use stoa_protocol::statistics::{OBSERVED_US, WANTS_OBSERVED};
 use stoa_protocol::tagged::{Tagged, TaggedFields};
 use stoa_protocol::timeline::{TIMELINES, WANTS_TIMELINES};
 use stoa_protocol::zone::{WANTS_ZONE_ALIASES, ZONE_ALIASES, ZoneAliases};
@@ -123,7 +124,12 @@ impl Services {
             }
             ControlKind::Facts => {
                 let (who, request) = request!(Facts);
-                Ok(self.reads.statistics(&request, &who, &state).await?.to_bytes())
+                let wants_observed = decode_control::<of::Facts>(&body)?.1.fields.value(WANTS_OBSERVED)?.is_some();
+                let mut answer = Tagged::from(self.reads.statistics(&request, &who, &state).await?);
+                answer
+                    .fields
+                    .set(OBSERVED_US, self.access.reader_file.observed_us().filter(|_| wants_observed).as_ref());
+                Ok(answer.to_bytes())
             }
             ControlKind::Sample => {
                 let (caller, request) = decode_control::<of::Sample>(&body)?;

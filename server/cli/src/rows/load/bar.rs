@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal;
 use std::path::Path;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Mutex, Once, OnceLock, PoisonError};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use stoa_client::WriteError;
@@ -12,6 +12,7 @@ use stoa_protocol::checks::CheckResults;
 
 use super::bad_rows::BadRowsFile;
 use super::progress_file::{CHECKING, LOADING, ProgressFile, WAITING};
+use crate::common::terminal::note;
 
 pub(super) struct LoadProgress {
     bar: ProgressBar,
@@ -19,6 +20,7 @@ pub(super) struct LoadProgress {
     progress: Option<Mutex<ProgressFile>>,
     write_error: OnceLock<WriteError>,
     checks: Mutex<CheckResults>,
+    announced_wait: Once,
 }
 
 impl LoadProgress {
@@ -35,6 +37,7 @@ impl LoadProgress {
             progress: progress.map(Mutex::new),
             write_error: OnceLock::new(),
             checks: Mutex::default(),
+            announced_wait: Once::new(),
         }
     }
 
@@ -90,6 +93,10 @@ impl Progress for LoadProgress {
     fn waiting_for_history(&self) {
         self.bar.set_message(WAITING);
         self.record(ProgressFile::waiting_for_history);
+    }
+    fn waiting_for_load(&self, input: &str) {
+        let announce = || note(&format!("waiting for the load of {input}, so that no event counts twice"));
+        self.announced_wait.call_once(|| self.bar.suspend(announce));
     }
     fn bad_rows(&self, rows: &[BadRow]) {
         self.bad_rows.iter().for_each(|bad_rows| bad_rows.add(rows));

@@ -1,7 +1,8 @@
 //! Keeps the unarchived rows of an offline-only feature group while its drop can be undone.
 //!
 //! A drop removes the archiver's consumer from the metadata. Each node therefore puts a *placeholder* in its place, so
-//! that the rows reach the [spool](super::spool) and follow their replicas. No purge waits for a placeholder.
+//! that the rows reach the [spool](super::spool) and follow their replicas. A partition that is split with such rows
+//! stays until the drop ends, and a purge waits for that.
 
 use stoa_protocol::change_stream::Consumer;
 use stoa_protocol::history::HISTORY_CONSUMER;

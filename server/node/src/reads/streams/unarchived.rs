@@ -44,7 +44,9 @@ impl ChangeStreams {
             let (consumer, is_kept) = (&*consumer, state.catalog.kept_group(current.id).is_some());
             // No budget limits the writes of a feature group that is online again.
             let files = self.spool.all().into_iter().filter(|segment| segment.stream.group == current.id);
-            if !state.catalog.is_offline(current) && files.map(|of| of.bytes).sum::<u64>() > RETAINED_BYTES_MAX {
+            let kept = state.catalog.kept_drop(current.id.into());
+            let is_offline = kept.map_or_else(|| state.catalog.is_offline(current), |kept| kept.is_offline());
+            if !is_offline && files.map(|of| of.bytes).sum::<u64>() > RETAINED_BYTES_MAX {
                 continue;
             }
             let generations = self.unarchived_generations(&state, consumer, current);

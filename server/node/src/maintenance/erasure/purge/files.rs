@@ -104,7 +104,7 @@ impl Eraser {
                 Some(_) if purge.purged.contains(&(partition.id, placed)) => Ok(()),
                 Some(hosted) if !is_in_use(&hosted) && self.streams.has_unarchived_rows(state, partition.id) => {
                     Err("it was split or merged, and has rows that are not archived; run `stoa archive`, or if their \
-                         feature group was dropped, `stoa rollback GROUP --discard dropped`"
+                         feature group was dropped, undo or discard that drop"
                         .to_owned())
                 }
                 Some(hosted) => match mark_of(&hosted, purge.round.id) {
