@@ -251,6 +251,11 @@ seedService:
 ## Controller, Azure Application Gateway, Contour, GKE, ingress-nginx, Kong and Traefik. With another, configure both yourself.
 ## If a controller's port 80 stays open, a caller that uses `http://` has sent its key before it is refused or redirected.
 ##
+## Traefik and Application Gateway verify the nodes' certificates, so they also need the cluster's CA and a name from those
+## certificates. Give Traefik a `ServersTransport`, and Application Gateway (v2 only) the annotations
+## `appgw-trusted-root-certificate` and `backend-hostname`. Application Gateway serves plain HTTP while `tlsSecret` names a
+## Secret that does not exist, so create that first.
+##
 ## A load balancer keeps sending requests to a terminating pod for a while. With an ingress, `config.http.drain_s` therefore
 ## defaults to 30, and each node's restart takes that much longer. Raise it if restarts still cause 502 or 504.
 
