@@ -11,7 +11,7 @@ import pytest
 
 import stoa
 from stoa import Aggregate, EventId
-from stoa.errors import BadRows, Conflict, StoaError
+from stoa.errors import BadRows, Conflict, StoaError, Unaccepted
 from support import command
 from test_aggregates import COUNT, FIELDS, LAST, NOW, SUM, definition_of, events, read
 
@@ -54,6 +54,8 @@ def test_a_busy_key_refuses_or_reports_what_it_cannot_check(define: Any) -> None
     for days in (3, 4):
         with pytest.raises(Conflict, match=r"may be a duplicate.*new `name`.*will fail again"):
             group.write(events(days))
+    with pytest.raises(Unaccepted, match="no longer remember"):
+        group.write(events(3), name="retry")
     assert "1 events were counted without a duplicate check" in str(group.write(events(1, 4), name="late"))
     assert read(view) == 4
 

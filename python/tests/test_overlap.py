@@ -64,6 +64,8 @@ def test_a_file_that_overlaps_counted_events_is_refused(client, define, here):
         group.write(export("new.parquet", rows))
     assert group.write("monday.parquet").loaded_before
     refused(group.write, export("monday (1).parquet", events(5, 4)))
+    refused(group.write, "monday.parquet", name="again")
+    refused(group.write, export("part of monday.parquet", events(5)))
     # A new schema version changes the sessions.
     client.apply(definition_of(group, ttl="30d"))
     files = "monday.parquet", "new.parquet", export("more.parquet", events(1, key=3))

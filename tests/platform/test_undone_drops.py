@@ -5,6 +5,7 @@ import json
 import os
 import re
 import signal
+from datetime import UTC, datetime
 
 import pytest
 
@@ -81,6 +82,21 @@ def test_a_reverted_deployment_gets_its_rows_back_and_only_owners_decide_that(cl
     assert "--yes" in cluster.run("rollback", f"{SCORES}@1", "--discard", "dropped").output
     cluster.client().discard_drop(f"{SCORES}@1")
     assert "no such drop" in cluster.run(*commands[0]).output and kept(cluster) == []
+
+
+@pytest.mark.full
+def test_a_view_that_was_defined_again_differently_comes_back_by_its_time(cluster: Cluster) -> None:
+    cluster.apply(project("shop"), CUSTOMER, *table(SCORES, features=WIDE))
+    cluster.write(SCORES, ROWS)
+    client, name = cluster.client(), f"{SCORES}@1"
+    existed = datetime.now(UTC)
+    client.drop("view", name)
+    cluster.apply(view(SCORES, f"{SCORES}.text"))
+    with pytest.raises(stoa.Conflict, match=r"drop the new one, and then .* adding .*to"):
+        client.undo_drop("view", name)
+    client.drop("view", name)
+    client.undo_drop("view", name, to=existed)
+    assert cluster.read(SCORES, ROWS) == list(ROWS.values())
 
 
 def test_http_and_python_list_drops_and_http_undoes_them(cluster: Cluster) -> None:

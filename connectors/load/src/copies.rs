@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use stoa_env::Transport;
 use stoa_protocol::consequence::Accepted;
-use stoa_protocol::loads::LoadOutcome;
+use stoa_protocol::loads::{Load, LoadOutcome};
 use stoa_protocol::text::timestamp;
 
-use super::details::{self, EventDigests};
+use super::details::{self, EventDigests, EventSample};
 use super::job::{failed, unless_forbidden};
 use super::overlap::{hash_of, refuse};
 use super::reading::run_blocking;
@@ -18,6 +18,8 @@ use super::{ColumnChunk, LoadError, LoadFailure, OpenLoad, Silent, SourceFile};
 
 /// The digests that fit into a load's record.
 const DIGESTS_MAX: usize = 24;
+/// The events whose hashes fit into a load's record. An input that repeats a tenth of the load has one 12 times in 13.
+const SAMPLE_MAX: usize = 24;
 /// The events that are compared between inputs. They are those with the lowest hashes, which are the same in each.
 const EVENTS_MAX: usize = 100_000;
 
@@ -27,10 +29,13 @@ pub(super) fn digests<T: Transport>(inputs: &[OpenLoad<T>]) -> Option<EventDiges
     lacks_ids(inputs).then(|| EventDigests { all: all.collect() })
 }
 
-/// Refuses an input that has events of another one.
-pub(super) async fn check<T: Transport>(inputs: &[OpenLoad<T>], accepted: Accepted) -> Result<(), LoadFailure> {
+/// Refuses an input that has events of another one. Returns the sample by which later loads recognize these events.
+pub(super) async fn check<T: Transport>(
+    inputs: &[OpenLoad<T>],
+    accepted: Accepted,
+) -> Result<EventSample, LoadFailure> {
     if !lacks_ids(inputs) {
-        return Ok(());
+        return Ok(EventSample::default());
     }
     let mut new: Vec<&OpenLoad<T>> = Vec::new();
     for input in inputs {
@@ -39,75 +44,104 @@ pub(super) async fn check<T: Transport>(inputs: &[OpenLoad<T>], accepted: Accept
             new.push(input);
         }
     }
-    let Some(first) = new.first() else { return Ok(()) };
-    if let Some((earlier, later)) = find_shared(&new).await? {
-        let (earlier, later) = (new[earlier].request.file.display(), new[later].request.file.display());
-        let message = format!("{later} has events of {earlier}, which would count twice. Leave one of them out");
-        return refuse(first.group(), accepted, message);
+    let Some(first) = new.first() else { return Ok(EventSample::default()) };
+    let (group, loads) = (first.group(), counted_loads(first).await?);
+    let mut found = Found::default();
+    if group.event_time.is_some() {
+        let sources = Vec::from_iter(new.iter().map(|input| input.source().clone()));
+        let samples = loads.iter().map(|load| details::get(load, details::EVENT_SAMPLE).unwrap_or_default().all);
+        let recorded = samples.enumerate().flat_map(|(at, all)| all.into_iter().map(move |hash| (hash, at))).collect();
+        found = run_blocking("compare the events", move || compare_events(&sources, &recorded)).await??;
+    } else {
+        found.shared = find_copy(&new);
     }
-    // A name that the user gave says that the events are new.
-    if first.request.name.is_none() { check_records(&new, accepted).await } else { Ok(()) }
+    // Without event times, a name that the user gave says that equal rows are new events.
+    if group.event_time.is_some() || first.request.name.is_none() {
+        found.recorded = found.recorded.or_else(|| find_recorded_copy(&new, &loads));
+    }
+    let file = |at: usize| new[at].request.file.display();
+    if let Some((earlier, later)) = found.shared {
+        let (earlier, later) = (file(earlier), file(later));
+        let message = format!("{later} has events of {earlier}, which would count twice. Leave one of them out");
+        refuse(group, accepted, message)?;
+    }
+    if let Some((load, input)) = found.recorded {
+        let (file, source, time) = (file(input), &loads[load].input, timestamp(loads[load].started_us));
+        refuse(
+            group,
+            accepted,
+            format!("events of {file} were loaded from {source} at {time}, and would count twice"),
+        )?;
+    }
+    Ok(found.sample)
+}
+
+/// The result of comparing inputs with each other and with recorded loads.
+#[derive(Default)]
+struct Found {
+    /// The positions of two inputs with a common event.
+    shared: Option<(usize, usize)>,
+    /// The positions of a recorded load and an input with a common event.
+    recorded: Option<(usize, usize)>,
+    sample: EventSample,
 }
 
 fn lacks_ids<T: Transport>(inputs: &[OpenLoad<T>]) -> bool {
     inputs.first().is_some_and(|input| input.group().has_aggregates() && !input.group().has_event_id())
 }
 
-/// The positions of two inputs with a common event. Without event times, only a whole copy shows that.
-async fn find_shared<T: Transport>(inputs: &[&OpenLoad<T>]) -> Result<Option<(usize, usize)>, LoadError> {
-    if inputs.len() > 1 && inputs[0].group().event_time.is_some() {
-        let sources = Vec::from_iter(inputs.iter().map(|input| input.source().clone()));
-        return run_blocking("compare the files", move || find_shared_event(&sources)).await?;
+/// The finished loads whose events the feature group still has.
+async fn counted_loads<T: Transport>(input: &OpenLoad<T>) -> Result<Vec<Load>, LoadFailure> {
+    let (client, group) = (input.group.client(), input.group());
+    let mut loads = unless_forbidden(client.loads(&group.full_name()).await).map_err(failed(group))?.loads;
+    loads.retain(|load| load.outcome == LoadOutcome::Finished);
+    if !loads.is_empty() {
+        let generations = generations_of(client, group).await?;
+        loads.retain(|load| !replaced_since(generations.as_ref(), load.updated_us));
     }
-    let mut seen = BTreeMap::new();
-    for (at, input) in inputs.iter().enumerate() {
-        if let Some(earlier) = seen.insert(input.events_digest(), at).filter(|_| has_rows(input.source())) {
-            return Ok(Some((earlier, at)));
-        }
-    }
-    Ok(None)
+    Ok(loads)
 }
 
-fn find_shared_event(sources: &[Arc<SourceFile>]) -> Result<Option<(usize, usize)>, LoadError> {
-    let (mut first_inputs, mut hash_max, mut found) = (BTreeMap::new(), u64::MAX, None);
+/// `recorded` has the position of a load for each hash in its sample.
+fn compare_events(sources: &[Arc<SourceFile>], recorded: &BTreeMap<u64, usize>) -> Result<Found, LoadError> {
+    let (mut first_inputs, mut hash_max, mut found) = (BTreeMap::new(), u64::MAX, Found::default());
+    let events_max = if sources.len() > 1 { EVENTS_MAX } else { SAMPLE_MAX };
     for (at, source) in sources.iter().enumerate() {
         check_chunks(source, &Silent, |ColumnChunk { rows, .. }| {
             for (row, time_us) in rows.event_times.iter().enumerate() {
                 let time = time_us.to_le_bytes();
                 let values = rows.columns.iter().map(|column| column.get(row));
                 let hash = hash_of([Some(rows.keys.get(row)), Some(&time[..])].into_iter().chain(values));
+                found.recorded = found.recorded.or_else(|| Some((*recorded.get(&hash)?, at)));
                 if hash <= hash_max {
                     let first = *first_inputs.entry(hash).or_insert(at);
-                    found = found.or((first != at).then_some((first, at)));
+                    found.shared = found.shared.or((first != at).then_some((first, at)));
                 }
-                if first_inputs.len() > EVENTS_MAX {
+                if first_inputs.len() > events_max {
                     hash_max = first_inputs.pop_last().map_or(hash_max, |(hash, _)| hash - 1);
                 }
             }
         })?;
-        if found.is_some() {
-            break;
-        }
     }
+    found.sample.all.extend(first_inputs.into_keys().take(SAMPLE_MAX));
     Ok(found)
 }
 
-/// Refuses an input that a recorded load has written under another name.
-async fn check_records<T: Transport>(inputs: &[&OpenLoad<T>], accepted: Accepted) -> Result<(), LoadFailure> {
-    let (client, group) = (inputs[0].group.client(), inputs[0].group());
-    let loads = unless_forbidden(client.loads(&group.full_name()).await).map_err(failed(group))?.loads;
-    let found = loads.into_iter().filter(|load| load.outcome == LoadOutcome::Finished).find_map(|load| {
-        let digests = details::get(&load, details::EVENT_DIGESTS)?.all;
-        let copy = inputs.iter().find(|input| digests.contains(&input.events_digest()) && has_rows(input.source()))?;
-        Some((copy.request.file.clone(), load))
-    });
-    let Some((file, load)) = found else { return Ok(()) };
-    if replaced_since(generations_of(client, group).await?.as_ref(), load.updated_us) {
-        return Ok(());
-    }
-    let (file, time) = (file.display(), timestamp(load.started_us));
-    let message = format!("the events of {file} were loaded from {} at {time}, and would count twice", load.input);
-    refuse(group, accepted, message)
+/// The positions of two inputs of which one is a whole copy of the other.
+fn find_copy<T: Transport>(inputs: &[&OpenLoad<T>]) -> Option<(usize, usize)> {
+    let mut seen = BTreeMap::new();
+    inputs.iter().enumerate().find_map(|(at, input)| {
+        Some((seen.insert(input.events_digest(), at).filter(|_| has_rows(input.source()))?, at))
+    })
+}
+
+/// The positions of a load and of an input that it has written under another name.
+fn find_recorded_copy<T: Transport>(inputs: &[&OpenLoad<T>], loads: &[Load]) -> Option<(usize, usize)> {
+    loads.iter().enumerate().find_map(|(at, load)| {
+        let digests = details::get(load, details::EVENT_DIGESTS)?.all;
+        let is_copy = |input: &&OpenLoad<T>| digests.contains(&input.events_digest()) && has_rows(input.source());
+        Some((at, inputs.iter().position(is_copy)?))
+    })
 }
 
 fn has_rows(source: &SourceFile) -> bool {

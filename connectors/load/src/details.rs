@@ -26,6 +26,8 @@ pub(super) const SESSION_CLAIM: Tag<Claim> = Tag::new(8);
 pub(super) const EVENT_DIGESTS: Tag<EventDigests> = Tag::new(9);
 /// For a load into aggregates without event IDs: its flag in the mutual exclusion of such loads.
 pub(super) const WANTS_EXCLUSION: Tag<bool> = Tag::new(10);
+/// For a load into aggregates without event IDs: the lowest hashes of its events.
+pub(super) const EVENT_SAMPLE: Tag<EventSample> = Tag::new(11);
 /// For a load that skips invalid rows: the fingerprint of the checks that reject rows.
 pub(super) const ROW_FILTER: Tag<u64> = Tag::new(89);
 
@@ -39,6 +41,12 @@ pub(super) struct EventDigests {
     pub all: Vec<u32>,
 }
 stoa_protocol::wire_struct!(EventDigests { all: list });
+
+#[derive(Default)]
+pub(super) struct EventSample {
+    pub all: Vec<u64>,
+}
+stoa_protocol::wire_struct!(EventSample { all: list });
 
 /// A field of a record. Records of earlier releases have none.
 pub fn get<V: Wire>(load: &Load, tag: Tag<V>) -> Option<V> {

@@ -128,7 +128,7 @@ async fn check_overlap<T: Transport>(
     shape: Shape,
 ) -> Result<(), LoadFailure> {
     let (source, accepted, progress) = (Arc::new(source), options.tolerance.accepted, Arc::new(Silent));
-    Box::pin(OverlapCheck { group, request, source, shape, accepted, progress }.run()).await.map(drop)
+    Box::pin(OverlapCheck { group, request, source, shape, accepted, progress }.run()).await
 }
 
 async fn write_directly<T: Transport>(
@@ -154,7 +154,8 @@ async fn write_directly<T: Transport>(
         return Err(LoadFailure::BadRows(Box::new(report)));
     }
     order.finish()?;
-    if job.checks_overlap(group.definition()) {
+    // Outside a session, partitions refuse the events whose IDs they cannot check.
+    if job.checks_overlap(group.definition()) && !group.definition().has_event_id() {
         check_overlap(group, source, request, job, Shape::Live).await?;
     }
     // The rows have their event times, so sending one twice undoes nothing newer.

@@ -120,11 +120,13 @@ async fn write_all<T: Transport>(
     // The remaining inputs of a resumed load would overlap the events of its first ones.
     let may_overlap = job.needs_rows() && options.checks_overlap(job.group.definition());
     let mut checks_overlap = may_overlap && !Box::pin(job.has_written_events()).await?;
-    if checks_overlap
-        && let Err(failure) = Box::pin(copies::check(inputs, options.tolerance.accepted)).await
-        && !Box::pin(job.has_written_events()).await?
-    {
-        return Err(failure);
+    if checks_overlap {
+        match Box::pin(copies::check(inputs, options.tolerance.accepted)).await {
+            Ok(sample) if sample.all.is_empty() => {}
+            Ok(sample) => job.record.update(|load| details::set(load, details::EVENT_SAMPLE, &sample)),
+            Err(_) if Box::pin(job.has_written_events()).await? => {}
+            Err(failure) => return Err(failure),
+        }
     }
     let (mut stats, mut checks) = (InputStats::default(), Vec::new());
     let (replaces, enforces_checks) = (options.replace, !job.was_completed());
@@ -159,7 +161,7 @@ async fn write_all<T: Transport>(
         }
         if checks_overlap && invalid.is_none() {
             match input.check_overlap(options.tolerance.accepted, quiet.clone()).await {
-                Ok(note) => input.report.notes.extend(note),
+                Ok(()) => {}
                 // The events are those of a concurrent run.
                 Err(_) if Box::pin(job.has_written_events()).await? => checks_overlap = false,
                 Err(failure) => return Err(failure),

@@ -235,9 +235,9 @@ impl<T: Transport> OpenLoad<T> {
         &self,
         accepted: Accepted,
         progress: Arc<dyn Progress>,
-    ) -> Result<Option<String>, LoadFailure> {
+    ) -> Result<(), LoadFailure> {
         if self.is_repeat().await? {
-            return Ok(None);
+            return Ok(());
         }
         let Self { group, request, source, shape, .. } = self;
         Box::pin(OverlapCheck { group, request, source: source.clone(), shape: *shape, accepted, progress }.run()).await

@@ -33,7 +33,8 @@ const KEYS_MAX: usize = 10_000;
 const COMPARED_MAX: usize = 100_000;
 const CONCURRENT_BATCHES_MAX: usize = 8;
 
-const OTHER_REMEDIES: &str = "load all events with --replace, or add an event_id with `stoa rebuild`";
+const OTHER_REMEDIES: &str =
+    "load all events with --replace, or add an event_id, in a new version or, with history, by `stoa rebuild`";
 
 /// What kind of input the events come in.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -70,21 +71,19 @@ impl JobOptions {
 }
 
 impl<T: Transport> OverlapCheck<'_, T> {
-    /// Returns a note if an overlap with a source can be neither shown nor ruled out.
-    pub async fn run(&self) -> Result<Option<String>, LoadFailure> {
+    pub async fn run(&self) -> Result<(), LoadFailure> {
         let group = self.group.definition();
         if group.has_event_id() {
-            // Partitions refuse the live events whose IDs they cannot check.
-            return if self.shape == Shape::Live { Ok(None) } else { check_ids(self).await.map(|()| None) };
+            return check_ids(self).await;
         }
         if group.event_time.is_none() && self.request.at_us.is_none() {
-            return Ok(None);
+            return Ok(());
         }
         let Sample { first_us, last_us } = self.read(Sample::new(), Sample::add).await?;
         let (keys, first_us): (Vec<_>, Vec<_>) = first_us.into_iter().unzip();
         let statuses = match self.group.key_statuses(&keys, BATCH_DEADLINE).await {
             // The write reports such an error.
-            Err(error) if error.class() == ErrorClass::Reject => return Ok(None),
+            Err(error) if error.class() == ErrorClass::Reject => return Ok(()),
             statuses => statuses.map_err(LoadFailure::Group)?,
         };
         let rows = keys.into_iter().zip(first_us).zip(statuses).filter_map(|((key, first_us), status)| match status {
@@ -93,26 +92,29 @@ impl<T: Transport> OverlapCheck<'_, T> {
         });
         let (within, later): (BTreeMap<_, _>, BTreeMap<_, _>) = rows.partition(|(_, newest_us)| *newest_us <= last_us);
         let source = if within.is_empty() && later.is_empty() { None } else { self.kafka_source().await? };
-        let Some(&until_us) = within.values().max() else {
-            return Ok(source.map(|name| {
-                format!("without an event_id, any of these events that source {name} has read count twice")
-            }));
-        };
         let file = self.request.file.display();
+        let Some(&until_us) = within.values().max() else {
+            let Some(name) = source else { return Ok(()) };
+            let message = format!(
+                "{file} is older than the events that its keys have counted, and any of its events that source {name} \
+                 has read would count twice"
+            );
+            return refuse(group, self.accepted, message);
+        };
         let found = format!(
             "{file} overlaps the events that its keys have counted up to {}, which would count twice",
             timestamp(until_us)
         );
         let message = match source {
             Some(name) => {
-                format!("{found}. Load only the events from before the first one of source {name}, {OTHER_REMEDIES}")
+                format!("{found}. Leave out the events since the first one of source {name}, {OTHER_REMEDIES}")
             }
             None if self.shape == Shape::Export || self.has_copy(within).await? => {
                 format!("{found}. Leave out the counted events, {OTHER_REMEDIES}")
             }
-            None => return Ok(None),
+            None => return Ok(()),
         };
-        refuse(group, self.accepted, message).map(|()| None)
+        refuse(group, self.accepted, message)
     }
 
     /// The name of a source that has written to the feature group.

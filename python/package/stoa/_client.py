@@ -20,6 +20,7 @@ from ._link import Link
 from ._log import Log
 from ._progress import Progress
 from ._reports import Applied, Consequence, ErasureStatus, KeptDrop, Plan, Receipt
+from ._rollback import Time, to_option
 from ._settings import Settings
 from ._view import View
 from .definitions import FeatureGroup, FeatureView
@@ -150,12 +151,13 @@ class Client:
         """The feature groups and views of a project whose drop can be undone, newest first."""
         return _catalog.kept_drops(self._link, project)
 
-    def undo_drop(self, kind: Literal["group", "view"], name: str, *, accept: Accept = ()) -> None:
+    def undo_drop(self, kind: Literal["group", "view"], name: str, *, to: Time = None, accept: Accept = ()) -> None:
         """Brings back a feature group with its rows, or a view with its named training sets, for a day after its drop.
 
-        A feature group that has taken the name is dropped in exchange. If it has rows, accept "delete-rows".
+        A feature group that has taken the name is dropped in exchange. If it has rows, accept "delete-rows". `to` selects
+        an earlier drop of the name, by a time at which its definition existed.
         """
-        options = [f"--accept={one}" for one in kinds_of(accept)]
+        options = [*to_option(to), *(f"--accept={one}" for one in kinds_of(accept))]
         self._run(["rollback", name, f"--dropped={kind}", "--yes", "--json", *options], {})
         self._link.note_write()
 

@@ -28,15 +28,20 @@ class RollbackReport:
         return escape_text(self.summary) + "\nNothing was changed." * self.dry_run
 
 
-def roll_back(
-    link: Link, group: str, to: date | timedelta | str | None, *, dry_run: bool, accept: Accept
-) -> RollbackReport:
+Time = date | timedelta | str | None
+
+
+def to_option(to: Time) -> list[str]:
     if isinstance(to, timedelta):
         to = f"{round(to.total_seconds())}s ago"
     elif not isinstance(to, date | str | None):
         raise InvalidInput(f'to is {to!r}; expected a datetime, a timedelta, a time as text, or "previous"')
+    return [f"--to={to}"] * (to is not None)
+
+
+def roll_back(link: Link, group: str, to: Time, *, dry_run: bool, accept: Accept) -> RollbackReport:
+    options = ["--dry-run" if dry_run else "--yes", *to_option(to)]
     link.process_state()
-    options = ["--dry-run" if dry_run else "--yes", *[f"--to={to}"] * (to is not None)]
     options += [f"--accept={kind}" for kind in kinds_of(accept)]
     result = run(link.settings, ["rollback", group, "--json", *options])
     link.note_write()

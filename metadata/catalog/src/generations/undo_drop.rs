@@ -21,6 +21,8 @@ use crate::state::{
 const LATE_START: &str = "a drop of its feature group was undone, and its `start` can skip the records since that drop; \
     rewind it to a time before the drop, or resume it to accept missing rows";
 
+const DROP_FIRST: &str = "drop the new one, and then undo the earlier drop by adding --to with a time just before it";
+
 impl Catalog {
     /// Brings back a kept drop. A feature group replaces one that has taken its name. A view that was defined again
     /// stays as it is.
@@ -122,7 +124,7 @@ impl Catalog {
     fn check_exchange(&self, dropped: &Dropped, kept: &DroppedGroup, successor: &KnownGroup) -> Result<(), ErrorBody> {
         let (group, name) = (&kept.known.group, name_of(&kept.known.group));
         if group.is_log() || successor.group.is_log() || !self.is_primary(&group.project) {
-            return refuse(dropped, "the name is in use again; drop the new one first".to_owned());
+            return refuse(dropped, format!("the name is in use again; {DROP_FIRST}"));
         }
         for grant in self.grants_of(&successor.group) {
             let earlier = kept.grants.iter().filter(|earlier| earlier.to == grant.to);
@@ -141,9 +143,8 @@ impl Catalog {
             && self.extensions(&dropped.subject).cloned().unwrap_or_default() == dropped.extensions
             && personal.is_subset(&self.personal_features(&successor.group));
         if self.is_member() && !is_same {
-            let why =
-                "it was defined again differently, which only the home cluster can change; drop the new one first";
-            return refuse(dropped, why.to_owned());
+            let why = "it was defined again differently, which only the home cluster can change";
+            return refuse(dropped, format!("{why}; {DROP_FIRST}"));
         }
         Ok(())
     }
@@ -157,7 +158,7 @@ impl Catalog {
         let (name, definition) = (name_of_view(&kept.known.view), kept.known.to_definition());
         match self.view_of(&name) {
             Some(current) if current.to_definition() == definition => return Ok(()),
-            Some(_) => return refuse(dropped, "it was defined again differently; drop the new one first".to_owned()),
+            Some(_) => return refuse(dropped, format!("it was defined again differently; {DROP_FIRST}")),
             None if self.is_member() => {
                 return reject(ErrorCode::NotReady, format!("view {name} has not arrived from the home cluster"));
             }

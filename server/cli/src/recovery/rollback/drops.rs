@@ -141,7 +141,7 @@ pub(crate) fn line(kept: &KeptDrop) -> String {
     match subject {
         Subject::Group(name) => format!(
             "{subject} was dropped, and is kept until {until}: `stoa rollback {name} --dropped group` undoes that, and \
-             `stoa rollback {name} --discard dropped` frees its memory"
+             `stoa rollback {name} --discard dropped` deletes all drops of that name for good"
         ),
         Subject::View(name) => {
             format!(
