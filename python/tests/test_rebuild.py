@@ -208,8 +208,7 @@ def test_what_cannot_be_rebuilt_is_refused(client, define):
     with LoadJob(group, {}, input="a job") as job:
         assert "a job has not finished" in rebuild(client, group, event_id="item", status=1)
         job.finish([])
-    dry_run = "--dry-run", "--accept", "expire-rows"
-    assert "Nothing was changed" in rebuild(client, group, *dry_run, aggregates=[replace(COUNT, window="1h")])
+    assert "Nothing was changed" in rebuild(client, group, "--dry-run", aggregates=[replace(COUNT, window="1h")])
     assert not client.plan(definition_of(group))
 
     assert "stoa history gaps" in rebuild(client, group, "--allow-incomplete", features=features)

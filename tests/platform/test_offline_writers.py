@@ -382,7 +382,7 @@ def test_a_mirror_stores_nothing_and_a_move_loses_no_row_silently(
 
     move = "federation", "promote", "shop", "--to", "ranking"
     if archiver_is == "stopped":
-        assert "loses the offline-only rows" in home.run(*move).output
+        assert "loses the offline-only rows" in home.run(*move, "--yes").output
     home.must(*move, *["--accept=delete-rows"] * (archiver_is == "stopped"))
     assert json.loads(member.must("describe", FULL, "--json"))["rows"] == 0
     member.archiver()

@@ -18,7 +18,7 @@ use stoa_protocol::about::{FullName, Subject};
 use stoa_protocol::added_operations::{AddedKind, AnyKind, ListGenerations};
 use stoa_protocol::backup::CatalogEntry;
 use stoa_protocol::change_position::ChangePosition;
-use stoa_protocol::consequence::Consequence;
+use stoa_protocol::consequence::{Consequence, ConsequenceKind};
 use stoa_protocol::generation::{Fenced, Fill, GenerationCommand, Generations, Origin};
 use stoa_protocol::message::{Empty, NodeStatus, ReplicaStatus};
 use stoa_protocol::rebuild::{RebuildCommand, Redefinition};
@@ -160,11 +160,31 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`], if the cluster does not respond.
     pub async fn assess_generation(&self, command: GenerationCommand) -> Result<Vec<Consequence>, AdminError> {
+        let kinds: &[_] = match command {
+            GenerationCommand::Rollback(_) => &[ConsequenceKind::UndoWrites],
+            _ => &[ConsequenceKind::ExpireRows, ConsequenceKind::ClearFeatures, ConsequenceKind::ChangeModelInputs],
+        };
         let assessment = Box::pin(self.assess(&ReviewRequest::Generation(command), Vec::new(), RETRY_LIMIT)).await;
         match assessment.failure {
+            Some(AdminError::Rejected { .. }) if self.is_before_exact_version().await => {
+                let unchecked = |kind: &ConsequenceKind| {
+                    let message = format!("cannot check for {} until its nodes are upgraded", kind.name());
+                    Consequence { kind: *kind, subject: "the cluster".into(), count: None, message }
+                };
+                Ok(kinds.iter().map(unchecked).collect())
+            }
             None | Some(AdminError::Rejected { .. }) => Ok(assessment.consequences().cloned().collect()),
             Some(error) => Err(error),
         }
+    }
+
+    async fn is_before_exact_version(&self) -> bool {
+        for node in self.inner.shared.routes().nodes() {
+            if let Ok(status) = self.status(node, STATUS_LIMIT).await {
+                return status.cluster_version < EXACT_VERSION;
+            }
+        }
+        false
     }
 
     /// Sends [`RebuildCommand::KeepArchived`], unless the cluster is too old to record corrections.
@@ -172,12 +192,8 @@ impl<T: Transport> Client<T> {
     /// # Errors
     /// [`AdminError`]: rejected if the generation was discarded.
     pub async fn keep_archived(&self, staged: FeatureGroupId, newest_us: i64) -> Result<(), AdminError> {
-        for node in self.inner.shared.routes().nodes() {
-            match self.status(node, STATUS_LIMIT).await {
-                Ok(status) if status.cluster_version < EXACT_VERSION => return Ok(()),
-                Ok(_) => break,
-                Err(_) => {}
-            }
+        if self.is_before_exact_version().await {
+            return Ok(());
         }
         let step = (staged, RebuildCommand::KeepArchived(newest_us));
         self.change_generation(&GenerationCommand::Rebuild(step.into())).await

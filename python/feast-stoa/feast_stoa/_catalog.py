@@ -191,12 +191,11 @@ def _check_readers(
     unwritten = {
         feature.name: sorted({view for view, name in readers if name in (feature.name, *(feature.aliases or ()))})
         for feature in group.features
-        if feature.name not in written
+        if feature.name in live and feature.name not in written
     }
-    unwritten = {name: views for name, views in unwritten.items() if views}
-    for field in table.features if unwritten else []:
+    for field in table.features if any(unwritten.values()) else []:
         for name in columns_ever_of(field, live):
-            if name in unwritten:
+            if unwritten.get(name):
                 raise stoa.Conflict(
                     f"the feature {field.name} of {table.name} needs the type {columns[field.name].kind}, but these "
                     f"Stoa views or grants read it as {live[name]} and would keep old values: "

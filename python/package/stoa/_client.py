@@ -154,8 +154,8 @@ class Client:
     def undo_drop(self, kind: Literal["group", "view"], name: str, *, to: Time = None, accept: Accept = ()) -> None:
         """Brings back a feature group with its rows, or a view with its named training sets, for a day after its drop.
 
-        A feature group that has taken the name is dropped in exchange. If it has rows, accept "delete-rows". `to` selects
-        an earlier drop of the name, by a time at which its definition existed.
+        A feature group that has taken the name is dropped in exchange. If it has rows, accept "delete-rows". `to`
+        selects an earlier drop of the name, by a time at which its definition existed.
         """
         options = [*to_option(to), *(f"--accept={one}" for one in kinds_of(accept))]
         self._run(["rollback", name, f"--dropped={kind}", "--yes", "--json", *options], {})

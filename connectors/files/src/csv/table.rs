@@ -279,7 +279,7 @@ impl TableInference {
             keys: keys.collect::<Result<_, _>>()?,
             event_time: event_time.collect::<Result<Vec<_>, _>>()?.into_iter().next(),
             features: features.collect::<Result<_, _>>()?,
-            refuses_extra_fields: self.widths.has_regular(),
+            refuses_extra_fields: self.widths.is_regular(),
             first: lines.0,
             last: lines.1,
             layout: self.layout,

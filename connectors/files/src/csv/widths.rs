@@ -1,8 +1,8 @@
 //! Tracks rows that have fewer fields than the header, or an extra empty one.
 //!
 //! Both are common: spreadsheets omit trailing empty fields, and some programs end each row with a delimiter. So there
-//! is no note if all rows have the extra field. If only some do, those are invalid: an unquoted delimiter may have
-//! shifted their values.
+//! is no note if most rows have the extra field. Otherwise those rows are invalid: an unquoted delimiter may have shifted
+//! their values.
 
 use super::dialect::Delimiter;
 use super::layout::RecordLayout;
@@ -12,8 +12,10 @@ use crate::value_format::FileEvidence;
 /// Statistics on the number of fields per row.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Widths {
-    /// Whether any row has at most as many fields as the header.
-    has_regular: bool,
+    /// The number of rows with at most as many fields as the header.
+    regular: u64,
+    /// The number of rows with more.
+    wide: u64,
     /// The line and field count of the first row with fewer fields than there are named columns.
     short: Option<(u64, usize)>,
     /// The first row with an extra empty field that seems to have a number split into two fields, and that number.
@@ -25,13 +27,14 @@ impl Widths {
     pub fn observe(&mut self, record: &Record<'_, '_>, layout: &RecordLayout) {
         let (fields, line) = (record.fields.len(), record.line);
         if fields > layout.width {
+            self.wide += 1;
             if self.split.is_none() && layout.check(record).is_ok() {
                 self.split = layout.split_number(record).map(|number| (line, number));
             }
             return;
         }
         // An unterminated last row may lack the trailing delimiter that all other rows have.
-        self.has_regular |= !record.is_unterminated;
+        self.regular += u64::from(!record.is_unterminated);
         if fields < layout.names.len() && self.short.is_none() && layout.check(record).is_ok() {
             self.short = Some((line, fields));
         }
@@ -39,14 +42,15 @@ impl Widths {
 
     /// Adds the statistics of a later part of the file.
     pub fn merge(&mut self, later: &Self) {
-        self.has_regular |= later.has_regular;
+        self.regular += later.regular;
+        self.wide += later.wide;
         self.short = self.short.or(later.short);
         self.split = self.split.take().or_else(|| later.split.clone());
     }
 
-    /// Whether any row has no extra field, so that a trailing delimiter cannot explain that of another.
-    pub fn has_regular(&self) -> bool {
-        self.has_regular
+    /// Whether at least half of the rows have no extra field, so that a trailing delimiter does not explain the others.
+    pub fn is_regular(&self) -> bool {
+        self.regular >= self.wide.max(1)
     }
 
     /// Notes on irregular rows that are loaded anyway.
@@ -55,7 +59,7 @@ impl Widths {
         let short = self.short.map(|(line, fields)| {
             format!("line {line} has {fields} fields where the header has {names}; missing fields are treated as empty")
         });
-        let may_be_split = !self.has_regular && delimiter == Delimiter::Comma && !file.has_points();
+        let may_be_split = !self.is_regular() && delimiter == Delimiter::Comma && !file.has_points();
         let wide = self.split.as_ref().filter(|_| may_be_split).map(|(line, number)| {
             format!(
                 "line {line} has an extra empty field compared to the header; if {number} is a single number, it must \

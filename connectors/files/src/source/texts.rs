@@ -198,6 +198,10 @@ fn a_split_number_is_distinguished_from_a_trailing_delimiter() {
              number and must be quoted",
         ),
         (
+            "id,note,amount\n1,a,1,\n2,b,2\n3,c,3,\n",
+            "Int(1) [Float64(1.0), String(\"a\")]\nInt(2) [Float64(2.0), String(\"b\")]\nInt(3) [Float64(3.0), String(\"c\")]",
+        ),
+        (
             "id,note,amount\n1,Main Street, 12,\n2,x,5\n",
             "Int(2) [Float64(5.0), String(\"x\")]\nline 2: 4 fields where the header has 3: quote a value that contains \
              the delimiter, or remove the delimiter at the end",

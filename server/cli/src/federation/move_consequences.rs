@@ -11,11 +11,26 @@ use stoa_runtime::operator::REQUEST_LIMIT;
 
 use super::force::EXPIRED_ROWS;
 
-/// Leaves out those that affect nothing.
-pub(super) async fn consequences_of_move(
-    home: &Client<QuicTransport>,
-    project: &str,
-) -> anyhow::Result<Vec<Consequence>> {
+/// The loss of offline-only rows that exist nowhere else.
+pub(super) async fn lost_rows(home: &Client<QuicTransport>, project: &str) -> anyhow::Result<Vec<Consequence>> {
+    let (old, mut all) = (home.for_project(project).await?, Vec::new());
+    for history in old.histories(REQUEST_LIMIT).await?.iter().filter(|history| history.group.project == project) {
+        let name = history.group.to_string();
+        if old.unserved(&name).await?.is_some() && !is_flushed(history.group_id, &old).await {
+            let message = "loses the offline-only rows that are not archived yet, unless you start its archiver first";
+            all.push(Consequence {
+                kind: DeleteRows,
+                subject: format!("group {name}"),
+                count: None,
+                message: message.into(),
+            });
+        }
+    }
+    Ok(all)
+}
+
+/// The loss of what could undo a change. Leaves out the consequences that affect nothing.
+pub(super) async fn lost_undos(home: &Client<QuicTransport>, project: &str) -> anyhow::Result<Vec<Consequence>> {
     let (old, mut all) = (home.for_project(project).await?, Vec::new());
     let mut add = |kind, subject, count, message| all.push(Consequence { kind, subject, count, message });
     for group in old.all_generations(REQUEST_LIMIT).await?.iter().filter(|group| group.name.project == project) {
@@ -37,13 +52,6 @@ pub(super) async fn consequences_of_move(
             _ => (DeleteTrainingSets, Some(sets), count(sets, "named training set")),
         };
         add(kind, subject, number, format!("deletes the {what} that an undo of its drop would bring back"));
-    }
-    for history in old.histories(REQUEST_LIMIT).await?.iter().filter(|history| history.group.project == project) {
-        let name = history.group.to_string();
-        if old.unserved(&name).await?.is_some() && !is_flushed(history.group_id, &old).await {
-            let message = "loses the offline-only rows that are not archived yet, unless you start its archiver first";
-            add(DeleteRows, format!("group {name}"), None, message.into());
-        }
     }
     // A cluster that rejects the request is too old to have grace periods.
     for group in home.shortened_ttls(project).await.unwrap_or_default() {

@@ -15,7 +15,7 @@ use stoa_protocol::federation_status::{DISCONNECTED_AFTER_US, MirrorState, Mirro
 use stoa_runtime::operator::Wait;
 
 use super::force::{ForceOptions, Tables};
-use super::move_consequences::consequences_of_move;
+use super::move_consequences::{lost_rows, lost_undos};
 use crate::common::accept::{self, AcceptArgs};
 use crate::common::confirm::confirm;
 use crate::common::options::Options;
@@ -73,11 +73,13 @@ impl PromoteCommand {
         if old != *to {
             ensure!(location.definition.mirrors.contains(to), "first add {to} to `mirrors` of project {project}");
             let target = self.wait_for_mirrors(&home, &old).await?;
-            consequences = consequences_of_move(&home, project).await?;
-            match self.accept.accepted().check(&consequences) {
-                Err(refusal) if !self.forced.yes && self.options.json => return Err(refusal.into()),
-                Err(refusal) if !self.forced.yes => _ = accept::ask(refusal)?,
-                _ => {}
+            consequences = lost_undos(&home, project).await?;
+            let confirmed = if self.forced.yes { consequences.len() } else { 0 };
+            consequences.extend(lost_rows(&home, project).await?);
+            match self.accept.accepted().check(&consequences[confirmed..]) {
+                Err(refusal) if self.forced.yes || self.options.json => return Err(refusal.into()),
+                Err(refusal) => _ = accept::ask(refusal)?,
+                Ok(()) => {}
             }
             self.continue_history([&home, &target]).await?;
             let started = RealClock.boot();

@@ -87,7 +87,15 @@ impl RebuildCommand {
             }
         }
         let (consequences, accepted) = (assess_rebuild(&client, &group, change.clone()).await?, self.accept.accepted());
-        let accepted = accepted.check(&consequences).map_or_else(accept::ask, |()| Ok(accepted))?;
+        let accepted = match accepted.check(&consequences) {
+            Ok(()) => accepted,
+            Err(refusal) if self.dry_run => {
+                note(&format!("this rebuild needs --accept {}", refusal.accept));
+                refusal.accept
+            }
+            Err(refusal) if self.json => return Err(refusal.into()),
+            Err(refusal) => accept::ask(refusal)?,
+        };
         accept::report(&consequences);
         let options = python::job("rebuild", &self)?;
         python::execute(&self.options.connect, job(options, rebuild_job(&group, &change, accepted), &self.options)?)
