@@ -377,4 +377,16 @@ mod tests {
         }
         assert_eq!(ClusterMetadata::from_bytes(&state.to_bytes()).as_ref(), Ok(&state));
     }
+
+    #[test]
+    fn the_fields_of_version_25_are_read() {
+        let fields = Wire::from_bytes(include_bytes!("../../../tests/fixtures/metadata-fields-25.bin"));
+        let state = ClusterMetadata { fields: fields.unwrap(), ..with_source(StartPosition::Earliest) };
+        let mut takeover = HistoryTakeover::new(FullName::parse("", "shop/prices@1").unwrap(), ClusterId(9), 2);
+        (takeover.generation, takeover.as_of_us, takeover.confirmed_us) = (Some(FeatureGroupId(7)), 1, 3);
+        assert_eq!(state.undecided_takeovers().all, [takeover.clone()]);
+        let kept = state.kept_takeovers().into_iter().map(|kept| (kept.group, kept.is_confirmed, kept.takeover));
+        assert_eq!(Vec::from_iter(kept), [(FeatureGroupId(8), true, takeover)]);
+        assert_eq!(state.corrections(), [(FeatureGroupId(7), 4)].into());
+    }
 }

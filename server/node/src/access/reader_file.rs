@@ -127,3 +127,18 @@ fn encode(saved: &Saved) -> Vec<u8> {
 fn decode(file: &[u8]) -> Option<Saved> {
     Saved::from_bytes(verify_checksum(file)?.strip_prefix(MAGIC)?).ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_format_is_read() {
+        let mut file = include_bytes!("../../../../tests/fixtures/readers-1.bin").to_vec();
+        let saved = decode(&file).unwrap();
+        let reader = Reader { who: "weekly".into(), view: "shop/rank@1".into(), groups: vec!["shop/prices@1".into()] };
+        assert_eq!((saved.all, saved.unknown_before_us), (vec![(reader, 2_000)], Some(1_000)));
+        file[20] ^= 1;
+        assert!(decode(&file).is_none());
+    }
+}
