@@ -72,6 +72,20 @@ async fn a_read_over_the_in_flight_limit_is_rejected_without_a_request() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_catalog_request_that_sleeps_past_its_deadline_ends() {
+    for stall_after in (1..16).map(|step| step * Duration::from_millis(500)) {
+        let cluster = Cluster::new();
+        let client = cluster.client().await;
+        (1..=3).for_each(|node| cluster.set(node, NodeBehavior::Down));
+        let mut request = std::pin::pin!(client.view_definition("test/rank@1"));
+        if stoa_env::timeout(stall_after, &mut request).await.is_err() {
+            tokio::time::advance(Duration::from_secs(60)).await;
+            assert!(stoa_env::timeout(Duration::from_secs(60), request).await.expect("it hangs").is_err());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_request_to_one_node_asks_for_every_entity_once() {
     let cluster = Cluster::new();
     let view = cluster.client().await.view("test/rank@1").await.unwrap();

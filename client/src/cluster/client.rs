@@ -238,12 +238,13 @@ impl<T: Transport> Client<T> {
         let shared = &*self.inner.shared;
         let deadline = shared.now().plus(OPEN_DEADLINE);
         let (mut backoff, mut node_limit) = (Backoff::default(), NODE_LIMIT);
+        let mut last = None;
         loop {
             let routes = shared.routes();
-            let mut last = None;
             for node in nodes_by_preference(shared, &routes) {
                 let limit = node_limit.min(deadline.since(shared.now()));
-                let Some(to) = routes.peer(node).filter(|_| !limit.is_zero()) else { continue };
+                // The deadline can pass during any pause. One attempt is made even then, so that there is an error.
+                let Some(to) = routes.peer(node).filter(|_| !limit.is_zero() || last.is_none()) else { continue };
                 let result = shared.call_node(node, to, kind, &body, limit).await;
                 let answer = result.and_then(|body| {
                     decode(&body).map_err(|error| CallError::Unfit { from: to.addr, what: error.to_string() })
@@ -258,7 +259,7 @@ impl<T: Transport> Client<T> {
             let retry_after = Duration::from_millis(u64::from(retry_after));
             let pause = backoff.pause(retry_after, shared.entropy.next_u64());
             let is_exhausted = shared.now().plus(pause) >= deadline || !backoff.attempt();
-            if let Some(last) = last.filter(|_| is_exhausted) {
+            if let Some(last) = last.take_if(|_| is_exhausted) {
                 return Err(last);
             }
             // All nodes may be slow or far away, so the timeout grows.
