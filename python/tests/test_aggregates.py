@@ -65,7 +65,7 @@ def test_invalid_definitions_are_refused(client, define):
         (replace(COUNT, filter="amount > 1 AND cost > 1"), "column 16.*`cost` is not"),
         (replace(COUNT, filter="ln(amount) > 1"), "can only compare"),
         (replace(COUNT, filter="amount"), "must be a Bool"),
-        (replace(COUNT, filter="amount > 1"), "new version"),
+        (replace(COUNT, filter="amount > 1"), "rebuilds its aggregates"),
     ]:
         with pytest.raises(StoaError, match=message):
             client.apply(definition_of(group, aggregates=[aggregate]))

@@ -100,13 +100,13 @@ function contents(filter, name) {
 /** @param {string} project */
 function drops(project) {
   /** @param {KeptDrop} drop */
-  function undo({ kind, name, dropped }) {
+  function undo({ id, kind, name }) {
     const effect =
       kind === "group"
         ? "with its rows. Apply its grants and sources again. A feature group that has taken its name is dropped."
         : "with its named training sets. Bring back its feature groups first.";
     return form(note(`This brings back ${name} ${effect}`), "Bring back", () =>
-      sendOnceAccepted(`${kind}s/${name}/undo-drop?${query({ dropped })}`, { method: "POST" }, () => {
+      sendOnceAccepted(`${kind}s/${name}/undo-drop?id=${id}`, { method: "POST" }, () => {
         toast("Brought back");
         refresh(`#/${kind}/${name}`);
       }),

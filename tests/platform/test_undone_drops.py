@@ -113,7 +113,7 @@ def test_http_and_python_list_drops_and_http_undoes_them(cluster: Cluster) -> No
     undo_group, undo_view = (f"/v1/{kind}/{SCORES}@1/undo-drop" for kind in ("groups", "views"))
     assert cluster.http(undo_view, {}, cluster.key("nightly", "shop", "writer")).status == 403
     assert json.loads(cluster.http(undo_group, {}).body)["code"] == "Unaccepted"
-    undo_group += f"?accept=delete-rows&dropped={drops[0]['dropped']}"
+    undo_group += f"?accept=delete-rows&id={drops[0]['id']}"
     assert [cluster.http(path, {}).status for path in (undo_group, undo_group, undo_view)] == [204, 404, 204]
     assert cluster.read(SCORES, ROWS) == list(ROWS.values())
     assert cluster.http(undo_view, {}).status == 404

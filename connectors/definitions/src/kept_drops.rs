@@ -11,6 +11,8 @@ use utoipa::ToSchema;
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[schema(as = KeptDrop)]
 pub struct KeptDropJson {
+    /// Tells it from other drops of the name.
+    id: String,
     /// `group` or `view`.
     kind: &'static str,
     /// Its full name, such as `shop/prices@1`.
@@ -28,6 +30,7 @@ pub struct KeptDropJson {
 impl From<&KeptDrop> for KeptDropJson {
     fn from(kept: &KeptDrop) -> Self {
         Self {
+            id: kept.undo.id.number.to_string(),
             kind: if matches!(kept.subject, Subject::View(_)) { "view" } else { "group" },
             name: kept.name(),
             definition: kept.subject.to_string(),

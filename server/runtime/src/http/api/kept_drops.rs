@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use stoa_definitions::KeptDropJson;
 use stoa_protocol::ErrorCode;
 use stoa_protocol::about::Subject;
-use stoa_protocol::text::timestamp;
 use utoipa::{IntoParams, ToSchema};
 
 use super::ApiResult;
@@ -30,8 +29,8 @@ pub struct KeptDrops {
 pub struct UndoQuery {
     /// The kinds of consequences to accept, separated by commas, such as `delete-rows`. Any other fails the undo with 409.
     accept: Option<String>,
-    /// The listed time of the drop. The undo fails with 404 if another drop is the last one, so a retry cannot reverse it.
-    dropped: Option<String>,
+    /// The listed ID of the drop. The undo fails with 404 if another drop is the last one, so a retry cannot reverse it.
+    id: Option<String>,
 }
 
 /// List a project's drops that can be undone
@@ -83,7 +82,7 @@ pub(super) async fn undo_view_drop(
 async fn undo(caller: &ApiCaller, subject: Subject, query: UndoQuery) -> Result<(Unconfirmed, StatusCode), Problem> {
     let accepted = accepted(query.accept.as_deref(), None)?;
     let plan = Box::pin(caller.client.plan_undo(&subject, None)).await?;
-    let plan = plan.filter(|plan| query.dropped.is_none_or(|time| time == timestamp(plan.kept.dropped_us)));
+    let plan = plan.filter(|plan| query.id.is_none_or(|id| id == plan.kept.undo.id.number.to_string()));
     let plan = plan.ok_or_else(|| Problem::new(ErrorCode::NotFound, format!("no such drop of {subject} is kept")))?;
     Box::pin(plan.run(accepted)).await?;
     caller.node().catch_up(caller.client.catalog_version()).await;
