@@ -10,11 +10,10 @@ use stoa_client::Client;
 use stoa_env::Transport;
 use stoa_protocol::FeatureGroup;
 use stoa_protocol::checks::{CheckResults, Checker, Checks, WriteMark};
-use stoa_protocol::loads::Load;
+use stoa_protocol::loads::{Load, LoadOutcome};
 use stoa_protocol::map::PartitionSet;
 
 use super::data_age::DataAge;
-use super::details::{self, SESSION_PREFIX};
 use super::eviction::EvictionCheck;
 use super::job::identity_of;
 use super::reading::{Output, channel};
@@ -92,7 +91,7 @@ impl Ticket {
     ) -> Result<Self, LoadError> {
         let (at_us, identity) = (request.at_us, identity_of(request, content, options));
         check_load_time(group.definition(), at_us)?;
-        let is_earlier_run = |load: &Load| load.identity == identity && details::get(load, SESSION_PREFIX).is_some();
+        let is_earlier_run = |load: &Load| load.identity == identity && load.outcome == LoadOutcome::Finished;
         let is_resumed = options.checks_overlap(group.definition())
             && (group.client().loads(&group.definition().full_name()).await)
                 .is_ok_and(|listed| listed.loads.iter().any(is_earlier_run));
