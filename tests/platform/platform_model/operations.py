@@ -127,7 +127,11 @@ def mistake(world: World, group: str, kind: str) -> None:
     raise Violation(Invariant.REFUSAL, f"not refused: {world.transcript[-1]}")
 
 
-@action(GROUPS, ("nothing", "the rest"), weight=0.5, when=lambda model, group, _: any(model.column(group, "n")))
+def _has_rows(model: Model, group: str, *_: object) -> bool:
+    return exists(model, group) and any(model.column(group, "n"))
+
+
+@action(GROUPS, ("nothing", "the rest"), weight=0.5, when=_has_rows)
 def omit_group(world: World, group: str, accepted: str) -> None:
     """A file is missing from a deployment. Its rows stay, whatever else is accepted."""
     project, name = group.split("/")
